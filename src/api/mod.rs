@@ -36,8 +36,6 @@ mod subscriptions;
 mod usage;
 mod v1;
 
-use std::sync::Arc;
-
 use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -73,19 +71,14 @@ use crate::api::middleware::RouteRules;
 use crate::api::state::Api;
 pub use crate::api::state::ApiOptions;
 pub(crate) use crate::api::subscriptions::requests::check_subscription;
-pub(crate) use crate::api::subscriptions::webhooks::{HttpWebhooks, Loopback, Receivers};
+pub(crate) use crate::api::subscriptions::webhooks::Loopback;
+pub use crate::api::subscriptions::webhooks::{HttpWebhooks, Receivers};
 use crate::runtime::telemetry::exporter;
 use crate::service::Service;
 use crate::types::{access::Operation, name::BucketName};
 
 /// Creates the router with all routes.
 pub fn router(service: Service, options: ApiOptions) -> Router {
-    service
-        .subscriptions()
-        .set_webhooks(Arc::new(HttpWebhooks::new(
-            options.auth.clone(),
-            Receivers::default(),
-        )));
     let api = Api::new(service, options);
     let mut routes = events::routes()
         .merge(subscriptions::routes())

@@ -11,9 +11,7 @@ use std::{env, path::Path, process::Command};
 
 use clap::CommandFactory as _;
 
-use crate::cli::command_line::CommandLine;
-use crate::cli::common::read_only;
-use crate::cli::lambda::web_flags as web_function;
+use crate::cli::{command_line::CommandLine, common::read_only, lambda::web};
 use crate::types::spelling::correction;
 
 /// Beginnings of the names of variables that Leat or its libraries read.
@@ -36,11 +34,11 @@ const WITHOUT_FLAG: [&str; 9] = [
     "LEAT_BACKUP_INTERVAL_HOURS",
     "LEAT_BACKUP_KEEP_DAYS",
     read_only::VARIABLE,
-    web_function::TIMEOUT,
-    web_function::NAME,
+    web::TIMEOUT,
+    web::NAME,
 ];
 /// Variables whose absence can select another store, or turn off TLS or authentication. An empty value may be a secret
-/// or an address that failed to load, so it stays for `check.rs` to judge.
+/// or an address that failed to load, so it stays for the checks of the command.
 const KEPT_IF_EMPTY: [&str; 11] = [
     "LEAT_STORE",
     "LEAT_EXPRESS_STORE",
@@ -60,7 +58,7 @@ const KEPT_IF_EMPTY: [&str; 11] = [
 ///
 /// If there are any, the program starts again in the same process, and this function does not return. The AWS SDK reads
 /// variables by itself, and safe Rust cannot change those of a running program.
-pub(crate) fn clean() -> Result<(), String> {
+pub(super) fn clean() -> Result<(), String> {
     let given: Vec<_> = env::args_os().skip(1).collect();
     let mut args = given.clone();
     // After `--` there may be the name of a stream, which can end with anything.
@@ -89,7 +87,7 @@ pub(crate) fn clean() -> Result<(), String> {
         command.args(args).envs(changed).exec()
     });
     if !has_line_ends {
-        // Some settings can be empty, and `check.rs` reports the others.
+        // Some settings can be empty, and the command reports the others.
         return Ok(());
     }
     Err(format!(
@@ -130,7 +128,7 @@ fn trimmed(value: &OsStr) -> Result<OsString, String> {
 }
 
 /// One line for each variable whose name is almost that of a setting.
-pub(crate) fn misspelled_variables() -> Vec<String> {
+pub(super) fn misspelled_variables() -> Vec<String> {
     let describe = |Misspelling { name, setting }| {
         format!(
             "the variable {} is ignored: did you mean {setting}?",
@@ -141,7 +139,7 @@ pub(crate) fn misspelled_variables() -> Vec<String> {
 }
 
 /// The name of a variable that was probably meant to be `LEAT_STORE`.
-pub(crate) fn misspelled_store_variable() -> Option<String> {
+pub(super) fn misspelled_store_variable() -> Option<String> {
     // Kubernetes sets `LEAT_STORE_SERVICE_HOST` and `LEAT_STORE_PORT` for a service with the name `leat-store`.
     let is_of_kubernetes = |name: &str| name.contains("_SERVICE_") || name.contains("_PORT");
     misspellings()

@@ -1,13 +1,22 @@
-//! The entry point of the program: checks the configuration, starts the log, and dispatches to the module of the command.
+//! The program `leat`: checks the settings of a command, starts the log, and runs the command.
+//!
+//! `command_line.rs` lists the commands. Each has a file or folder here, with its flags, its run and its logic. Its
+//! function `job` checks the flags, and returns a [`Job`]. All invalid values are reported together, before anything runs.
+//!
+//! If a setting has a flag and a variable, the flag wins. An empty flag is invalid: `--store "$UNSET"` must not select
+//! the default store. `environment.rs` says which empty variables count as unset.
+//!
+//! The commands for operators, except `events` and `health`, work directly on the store, so no access token restricts
+//! them. They may be interrupted at any point, and servers may run beside all but `recover`.
 //!
 //! `main.rs` only calls [`main`], because async code would be compiled again for the program.
 
 mod backup;
 mod command_line;
-pub(crate) mod common;
-pub mod config;
+mod common;
 mod environment;
 mod events;
+mod health;
 pub mod inspect;
 mod lambda;
 pub mod recover;
@@ -21,156 +30,85 @@ pub(crate) mod transfer;
 mod usage;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::{io::Write, process::ExitCode, time::Duration};
+use std::{process::ExitCode, time::Duration};
 
-use crate::cli::backup::flags::Action;
-use crate::cli::common::output::{Stdout, fail, usage};
-use crate::cli::config::{Command, Config, LogConfig, Stores, UsageError};
-use crate::cli::inspect::Listing;
-use crate::cli::usage::{Tool, advice};
-use crate::library::Process;
-use crate::process::stores::BoxError;
-use crate::runtime::priority::Priority;
-use crate::runtime::telemetry::{self, traces::Traces};
-use crate::types::error::describe;
+use crate::cli::command_line::CommandLine;
+use crate::cli::common::flags::STORE_FOLDER_DEFAULT;
+use crate::cli::common::job::{Job, Outcome, Work};
+use crate::cli::common::{output::fail, read_only};
+use crate::cli::usage::UsageError;
+use crate::process::Checker;
+use crate::runtime::{priority::Priority, telemetry};
+use crate::serve::install_crypto;
+use crate::types::{access::Mode, error::describe};
 
 /// How long a server that has stopped waits for its threads, which a disk or a lookup of a host name can block.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the command that the arguments and variables of this process select.
 pub fn main() -> ExitCode {
-    if let Err(why) = environment::clean() {
-        return usage(&UsageError::Values(vec![why]));
-    }
-    let config = match Config::from_process() {
-        Ok(config) => config,
-        Err(UsageError::CommandLine(error)) => {
-            return match advice(&error) {
-                Some(line) => usage(&UsageError::Values(vec![line])),
-                None => usage(&UsageError::CommandLine(error)),
-            };
-        }
-        Err(error) => return usage(&error),
+    let job = match job_of_process() {
+        Ok(job) => job,
+        Err(error) => return error.report(),
     };
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        run_in_runtime(config).unwrap_or_else(|error| fail(&describe(&*error)))
+        run_in_runtime(job).unwrap_or_else(|error| fail(&describe(&*error)))
     }));
     // This follows the end of the runtime, because cancelled requests write their audit lines when they are dropped.
     telemetry::output::finish();
     outcome.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
-fn run_in_runtime(config: Config) -> Result<ExitCode, BoxError> {
+fn job_of_process() -> Result<Job, UsageError> {
+    environment::clean().map_err(|why| UsageError::Values(vec![why]))?;
+    let command_line = CommandLine::from_arguments(std::env::args_os().collect())?;
+    check(command_line, Checker::of_process())
+}
+
+/// Checks all settings. The error has one line for each invalid value.
+fn check(command_line: CommandLine, mut checker: Checker<'_>) -> Result<Job, UsageError> {
+    let job = command_line.select(&mut checker)?.job(&mut checker)?;
+    if job.mode == Mode::Write {
+        read_only::check_may_write(&mut checker);
+    }
+    if checker.uses_default_store
+        && let Some(name) = environment::misspelled_store_variable()
+    {
+        checker.problem(format!(
+            "{} is set, but LEAT_STORE is not, so Leat would use the folder {STORE_FOLDER_DEFAULT}: rename the variable \
+             to LEAT_STORE, or set --store",
+            name.escape_debug(),
+        ));
+    }
+    checker.finish(job).map_err(UsageError::Values)
+}
+
+fn run_in_runtime(job: Job) -> Outcome {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
-    let is_service = is_server_or_function(&config.command);
-    if is_service {
+    let is_server_or_function = !matches!(job.work, Work::Command(_));
+    if is_server_or_function {
         telemetry::output::start_queues()?;
     }
-    let outcome = runtime.block_on(run(config));
-    if is_service {
+    let outcome = runtime.block_on(run(job));
+    if is_server_or_function {
         runtime.shutdown_timeout(THREADS_TIMEOUT);
     }
     outcome
 }
 
-fn is_server_or_function(command: &Command) -> bool {
-    match command {
-        Command::Serve(_) | Command::ReadOnlyServer(_) => true,
-        Command::Lambda(_) | Command::SweepFunction(_) | Command::WebFunction(_) => true,
-        Command::Tool(tool) => {
-            matches!(&**tool, Tool::Backup(backup) if matches!(backup.action, Action::Function(_)))
-        }
-        Command::Setup(_)
-        | Command::Health(_)
-        | Command::Sweep(_)
-        | Command::Recover(_)
-        | Command::Inspect(_) => false,
-    }
-}
-
-async fn run(config: Config) -> Result<ExitCode, BoxError> {
-    crate::serve::install_crypto();
-    let LogConfig {
-        format,
-        filter,
-        otlp_endpoint,
-    } = &config.log;
-    let traces = telemetry::start_log(*format, filter, otlp_endpoint.as_deref())?;
+async fn run(Job { log, work, .. }: Job) -> Outcome {
+    install_crypto();
+    let traces = telemetry::start_log(log.format, &log.filter, log.otlp_endpoint.as_deref())?;
     for line in environment::misspelled_variables() {
         tracing::warn!("{line}");
     }
-    let serves_clients = matches!(
-        config.command,
-        Command::Serve(_)
-            | Command::ReadOnlyServer(_)
-            | Command::Lambda(_)
-            | Command::WebFunction(_)
-    );
-    let run = Box::pin(run_command(config, traces));
-    if serves_clients {
-        run.await
-    } else {
-        Priority::Background.scope(run).await
+    match work {
+        Work::Service(serve) => serve(traces).await,
+        Work::Command(run) | Work::ScheduledFunction(run) => Priority::Background.scope(run).await,
     }
 }
 
-async fn run_command(config: Config, traces: Option<Traces>) -> Result<ExitCode, BoxError> {
-    let stores = &config.stores;
-    let subscriptions = config.subscriptions;
-    match config.command {
-        Command::Serve(serve) => {
-            let sweep_interval = serve.sweep_interval;
-            let process = Process::Server { sweep_interval };
-            let receivers = subscriptions.receivers;
-            serve::run(serve, process, stores, receivers, traces).await
-        }
-        Command::ReadOnlyServer(serve) => {
-            let process = Process::ReadOnlyServer;
-            serve::run(serve, process, stores, Vec::new(), traces).await
-        }
-        Command::Lambda(lambda) => {
-            Box::pin(lambda::run(lambda, stores, subscriptions, traces)).await
-        }
-        Command::WebFunction(function) => {
-            Box::pin(lambda::web::run(function, stores, &subscriptions, traces)).await
-        }
-        Command::SweepFunction(sweep) => {
-            sweep::run_function(sweep, stores, subscriptions.queue).await
-        }
-        Command::Health(address) => {
-            crate::serve::check_health(&address).await?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Setup(setup) => setup::command::run(setup, stores).await,
-        Command::Sweep(sweep) => sweep::run(sweep, stores).await,
-        Command::Recover(recover) => recover::command::run(recover, stores).await,
-        Command::Inspect(inspect) => inspect::command::run(&inspect, Listing::All, stores).await,
-        Command::Tool(tool) => Box::pin(run_tool(*tool, stores)).await,
-    }
-}
-
-async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
-    match tool {
-        Tool::Backup(config) => return Box::pin(backup::run(config, stores)).await,
-        Tool::Export(config) => return Box::pin(transfer::command::export(config, stores)).await,
-        Tool::LargestStreams(config, count) => {
-            return Box::pin(inspect::command::run(
-                &config,
-                Listing::Largest(count),
-                stores,
-            ))
-            .await;
-        }
-        Tool::OrphanSweep(config) => {
-            return Box::pin(sweep::run_with_orphans(config, stores)).await;
-        }
-        Tool::Completions(script) => Stdout.write_all(&script)?,
-        Tool::Events(config) => Box::pin(events::command::run(&config)).await?,
-        Tool::Import(config) => Box::pin(transfer::command::import(config, stores)).await?,
-        Tool::Retention(config) => Box::pin(retention::command::run(config, stores)).await?,
-        Tool::Repair(config) => Box::pin(repair::command::run(config, stores)).await?,
-    }
-    Ok(ExitCode::SUCCESS)
-}
+#[cfg(test)]
+mod tests;

@@ -38,7 +38,7 @@ const SETTINGS_ORDER: usize = 100;
 const FIRST_START: [&str; 3] = ["store", "listen", "log"];
 
 /// Shortens the help of `leat` and of its commands.
-pub(crate) fn with_short_help(program: Command) -> Command {
+pub(super) fn with_short_help(program: Command) -> Command {
     let for_first_start = |flag: Arg| match flag.get_long() {
         Some(name) if FIRST_START.contains(&name) => shorten_setting(flag),
         _ => flag.hide(true),

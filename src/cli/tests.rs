@@ -2,12 +2,22 @@
 
 use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use clap::Parser as _;
+use clap::{CommandFactory as _, Parser as _};
 
-use super::*;
+use crate::api::Allowed;
+use crate::cli::command_line::{Command, CommandLine};
+use crate::cli::common::flags::LogConfig;
+use crate::cli::lambda::flags::LambdaConfig;
+use crate::cli::serve::flags::ServeConfig;
+use crate::cli::usage::UsageError;
+use crate::lambda::Responses;
+use crate::process::{Checker, ProcessKind, root_token::AuthConfig};
+use crate::runtime::telemetry::OutputFormat;
+use crate::service;
 use crate::types::config::StorageClass;
-use crate::types::name::{BasinName, BucketName};
+use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 
 /// Variables that AWS sets for every function.
 const FUNCTION: [(&str, &str); 4] = [
@@ -17,30 +27,75 @@ const FUNCTION: [(&str, &str); 4] = [
     ("AWS_LAMBDA_FUNCTION_MEMORY_SIZE", "512"),
 ];
 
-fn check(args: &[&str], variables: &[(&str, &str)]) -> Result<Config, Vec<String>> {
+type Variables<'a> = [(&'a str, &'a str)];
+
+fn with_checker<T>(
+    args: &[&str],
+    variables: &Variables<'_>,
+    run: impl FnOnce(CommandLine, Checker<'_>) -> T,
+) -> T {
     let args = std::iter::once("leat").chain(args.iter().copied());
     let command_line = CommandLine::try_parse_from(args).expect("the flags are known");
     let lookup = |name: &str| {
         let found = variables.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| (*value).to_owned())
     };
-    match Config::check(command_line, Path::new("/somewhere/my data"), &lookup) {
-        Ok(config) => Ok(config),
+    run(
+        command_line,
+        Checker::new("/somewhere/my data".into(), &lookup),
+    )
+}
+
+/// Checks all settings, as the program does.
+fn check(args: &[&str], variables: &Variables<'_>) -> Result<(), Vec<String>> {
+    match with_checker(args, variables, super::check) {
+        Ok(_) => Ok(()),
         Err(UsageError::Values(lines)) => Err(lines),
         Err(UsageError::CommandLine(error)) => panic!("{error}"),
     }
 }
 
-fn serve(args: &[&str], variables: &[(&str, &str)]) -> ServeConfig {
-    match check(args, variables).expect("the flags are valid").command {
-        Command::Serve(config) => config,
+/// Selects the command, and lets `get` take its settings.
+fn settings<T>(
+    args: &[&str],
+    variables: &Variables<'_>,
+    get: impl FnOnce(Command, &mut Checker<'_>) -> T,
+) -> Result<T, Vec<String>> {
+    with_checker(args, variables, |command_line, mut checker| {
+        let command = command_line.select(&mut checker).unwrap();
+        let settings = get(command, &mut checker);
+        checker.finish(settings)
+    })
+}
+
+fn selected(args: &[&str], variables: &Variables<'_>) -> Result<Command, Vec<String>> {
+    check(args, variables)?;
+    settings(args, variables, |command, _| command)
+}
+
+fn serve_with_log(args: &[&str], variables: &Variables<'_>) -> (ServeConfig, LogConfig) {
+    let checked = settings(args, variables, |command, checker| match command {
+        Command::Serve(args) => args.check(checker),
         other => panic!("{other:?}"),
-    }
+    });
+    checked.expect("the flags are valid")
+}
+
+fn serve(args: &[&str], variables: &Variables<'_>) -> ServeConfig {
+    serve_with_log(args, variables).0
+}
+
+fn lambda(variables: &Variables<'_>) -> LambdaConfig {
+    let checked = settings(&[], variables, |command, checker| match command {
+        Command::Lambda(args) => args.check(checker).0,
+        other => panic!("{other:?}"),
+    });
+    checked.expect("the variables are valid")
 }
 
 #[test]
 fn the_default_is_a_server_on_a_local_folder() {
-    let server = serve(&[], &[]);
+    let (server, log) = serve_with_log(&[], &[]);
     assert_eq!(server.listen, "127.0.0.1:4437");
     assert_eq!(server.tls, None);
     assert_eq!(server.drain_timeout, Duration::from_secs(10));
@@ -52,17 +107,16 @@ fn the_default_is_a_server_on_a_local_folder() {
         ..
     } = server.service.options;
     assert_eq!(usage_interval, Duration::from_secs(60));
-    let config = check(&[], &[]).expect("the flags are valid");
     assert_eq!(
-        config.stores.main.to_string(),
+        server.stores.main.to_string(),
         "file:///somewhere/my data/leat-data"
     );
     assert_eq!(default_storage_class, StorageClass::Standard);
     assert_eq!(engine.flush_standard, Duration::from_millis(20));
     assert_eq!(engine.flush_express, Duration::from_millis(2));
     assert_eq!(engine.write_timeout, Duration::from_millis(4_500));
-    assert_eq!(config.log.format, OutputFormat::Text);
-    assert_eq!(config.log.filter, "info");
+    assert_eq!(log.format, OutputFormat::Text);
+    assert_eq!(log.filter, "info");
 }
 
 #[test]
@@ -80,20 +134,16 @@ fn lambda_is_the_default_command_inside_a_lambda_environment() {
     let inside = FUNCTION[0];
     let token = ("LEAT_ROOT_TOKEN", "0123456789abcdef");
     let role = |args: &[&str], variables: &[(&str, &str)]| {
-        check(args, &[&FUNCTION[1..], variables].concat()).map(|config| config.command)
+        selected(args, &[&FUNCTION[1..], variables].concat())
     };
-    let Ok(Command::Lambda(config)) = role(&[], &[inside, token]) else {
-        panic!("another role")
-    };
+    let config = lambda(&[&FUNCTION[..], &[token]].concat());
     assert_eq!(
         (config.responses, config.concurrency_max),
         (Responses::Stream, 1)
     );
     for (many, expected) in [("8", 8), ("1", 1), ("0", 1), ("many", 1)] {
         let many = ("AWS_LAMBDA_MAX_CONCURRENCY", many);
-        let Ok(Command::Lambda(config)) = role(&[], &[inside, token, many]) else {
-            panic!("{many:?}")
-        };
+        let config = lambda(&[&FUNCTION[..], &[token, many]].concat());
         assert_eq!(config.concurrency_max, expected, "{many:?}");
     }
     assert_matches!(role(&["lambda"], &[inside, token]), Ok(Command::Lambda(_)));
@@ -117,17 +167,19 @@ fn lambda_is_the_default_command_inside_a_lambda_environment() {
 
 #[test]
 fn sweeps_have_a_largest_number_of_streams_and_a_dry_run() {
-    let Ok(Command::Sweep(config)) = check(&["sweep"], &[]).map(|config| config.command) else {
-        panic!()
+    let sweep = |args: &[&str]| {
+        settings(args, &[], |command, checker| match command {
+            Command::Sweep(args) => args.check(checker).0,
+            other => panic!("{other:?}"),
+        })
     };
+    let config = sweep(&["sweep"]).unwrap();
     assert_eq!(
         (config.dry_run, config.visits_max, config.format),
         (false, 1_000_000, OutputFormat::Text)
     );
     let args = ["sweep", "--dry-run", "--visits-max=5", "--format=json"];
-    let Ok(Command::Sweep(config)) = check(&args, &[]).map(|config| config.command) else {
-        panic!()
-    };
+    let config = sweep(&args).unwrap();
     assert_eq!(
         (config.dry_run, config.visits_max, config.format),
         (true, 5, OutputFormat::Json)
@@ -141,13 +193,17 @@ fn sweeps_have_a_largest_number_of_streams_and_a_dry_run() {
         assert!(check(&["sweep", bad], &[]).is_err(), "{bad}");
     }
     let inside = [("AWS_LAMBDA_RUNTIME_API", "x"), ("LEAT_ROLE", "sweep")];
-    let role = check(&[], &inside).map(|config| config.command);
+    let role = selected(&[], &inside);
     assert_matches!(role, Ok(Command::SweepFunction(_)));
-    assert_eq!(
-        serve(&[], &[]).sweep_interval,
-        Some(Duration::from_secs(600))
-    );
-    assert_eq!(serve(&["--sweep-interval-ms=0"], &[]).sweep_interval, None);
+    for (args, sweep_interval) in [
+        (&[][..], Some(Duration::from_secs(600))),
+        (&["--sweep-interval-ms=0"], None),
+    ] {
+        assert_eq!(
+            serve(args, &[]).kind,
+            ProcessKind::Server { sweep_interval }
+        );
+    }
     for bad in ["999", "86400001", "often"] {
         assert!(
             check(&[&format!("--sweep-interval-ms={bad}")], &[]).is_err(),
@@ -158,10 +214,11 @@ fn sweeps_have_a_largest_number_of_streams_and_a_dry_run() {
 
 #[test]
 fn inspect_shows_the_store_a_basin_a_bucket_or_a_stream() {
-    let inspect = |args: &[&str]| match check(args, &[]).map(|config| config.command) {
-        Ok(Command::Inspect(config)) => Ok(config),
-        Ok(other) => panic!("{other:?}"),
-        Err(lines) => Err(lines),
+    let inspect = |args: &[&str]| {
+        settings(args, &[], |command, checker| match command {
+            Command::Inspect(args) => args.check(checker).0,
+            other => panic!("{other:?}"),
+        })
     };
     assert_eq!(
         inspect(&["inspect"]).map(|config| (config.container, config.verify)),
@@ -206,9 +263,10 @@ fn a_token_is_required_unless_only_this_machine_can_connect() {
         } else {
             &[]
         };
-        check(args, &[function, variables].concat()).map(|config| match config.command {
-            Command::Serve(config) => config.service.auth,
-            Command::Lambda(config) => config.service.auth,
+        let variables = [function, variables].concat();
+        settings(args, &variables, |command, checker| match command {
+            Command::Serve(args) => args.check(checker).0.service.auth,
+            Command::Lambda(args) => args.check(checker).0.function.service.auth,
             other => panic!("{other:?}"),
         })
     };
@@ -349,27 +407,16 @@ fn an_empty_store_url_is_an_error() {
 
 #[test]
 fn setup_has_a_dry_run_and_a_report_format() {
-    let setup = |args: &[&str]| check(args, &[]).map(|config| config.command);
-    let Ok(Command::Setup(config)) = setup(&["setup", "--store=s3://bucket"]) else {
-        panic!("another role")
+    let setup = |args: &[&str]| {
+        settings(args, &[], |command, checker| match command {
+            Command::Setup(args) => args.check(checker).0,
+            other => panic!("{other:?}"),
+        })
     };
-    assert_eq!(
-        config,
-        SetupConfig {
-            dry_run: false,
-            format: OutputFormat::Text
-        }
-    );
-    let Ok(Command::Setup(config)) = setup(&["setup", "--dry-run", "--format=json"]) else {
-        panic!("another role")
-    };
-    assert_eq!(
-        config,
-        SetupConfig {
-            dry_run: true,
-            format: OutputFormat::Json
-        }
-    );
+    let config = setup(&["setup", "--store=s3://bucket"]).unwrap();
+    assert_eq!((config.dry_run, config.format), (false, OutputFormat::Text));
+    let config = setup(&["setup", "--dry-run", "--format=json"]).unwrap();
+    assert_eq!((config.dry_run, config.format), (true, OutputFormat::Json));
     let errors = setup(&["setup", "--format=xml"]).expect_err("refused");
     assert!(
         errors[0].contains("--format (LEAT_FORMAT) is `xml`"),
@@ -428,14 +475,101 @@ fn credentials_in_the_store_url_are_rejected_and_not_printed() {
 
 #[test]
 fn the_endpoint_for_traces_must_be_a_url() {
-    let endpoint =
-        |url| check(&["--otlp-endpoint", url], &[]).map(|config| config.log.otlp_endpoint);
     let good = "https://collector.example:4318";
-    assert_eq!(endpoint(good).expect("valid").as_deref(), Some(good));
+    let (_, log) = serve_with_log(&["--otlp-endpoint", good], &[]);
+    assert_eq!(log.otlp_endpoint.as_deref(), Some(good));
     for bad in ["", "localhost:4318", "http://", "http://a b"] {
         assert!(
-            endpoint(bad).is_err_and(|lines| lines[0].contains("LEAT_OTLP_ENDPOINT")),
+            check(&["--otlp-endpoint", bad], &[])
+                .is_err_and(|lines| lines[0].contains("LEAT_OTLP_ENDPOINT")),
             "{bad}"
+        );
+    }
+}
+
+const READ_ONLY: &str = "LEAT_READ_ONLY";
+const REFUSAL: &str = "LEAT_READ_ONLY forbids writes";
+
+/// Like [`check`], with all errors in one text.
+fn check_words(words: &str, variables: &Variables<'_>) -> Result<(), String> {
+    let args: Vec<_> = words.split_whitespace().collect();
+    check(&args, variables).map_err(|lines| lines.join("\n"))
+}
+
+#[test]
+fn a_variable_makes_a_server_read_only() {
+    for (words, value, expected) in [
+        ("", "true", true),
+        ("serve", "1", true),
+        ("serve", "True", true),
+        ("serve --read-only", "false", true),
+        ("serve", "false", false),
+        ("", "0", false),
+    ] {
+        check_words(words, &[(READ_ONLY, value)]).unwrap();
+        let args: Vec<_> = words.split_whitespace().collect();
+        let kind = serve(&args, &[(READ_ONLY, value)]).kind;
+        assert_eq!(
+            kind == ProcessKind::ReadOnlyServer,
+            expected,
+            "{words} {value}"
+        );
+    }
+    let error = check_words("serve", &[(READ_ONLY, "yes")]).unwrap_err();
+    assert_eq!(error.matches("it must be `true`").count(), 1, "{error}");
+}
+
+#[test]
+fn the_read_only_variable_refuses_only_commands_that_would_write() {
+    let run = |words: &str| check_words(words, &[(READ_ONLY, "true")]);
+    for words in [
+        "setup",
+        "sweep",
+        "repair",
+        "restore --from ./backup",
+        "retention demo-basin infinite",
+        "events erase demo-basin s --tag a",
+    ] {
+        assert!(run(words).unwrap_err().contains(REFUSAL), "{words}");
+        run(&format!("{words} --dry-run")).unwrap();
+    }
+    for words in [
+        "sweep --orphans",
+        "import demo-basin",
+        "export demo-basin s --follow",
+        "backup --to ./backup",
+        "recover --express-store ./fast",
+        "events append demo-basin s",
+        "events drop-states demo-basin s",
+    ] {
+        assert!(run(words).unwrap_err().contains(REFUSAL), "{words}");
+    }
+    for words in [
+        "health",
+        "inspect --verify",
+        "export demo-basin",
+        "events read demo-basin s",
+    ] {
+        run(words).unwrap();
+    }
+}
+
+#[test]
+fn a_function_refuses_to_start_with_the_read_only_variable() {
+    for kind in [
+        ("LEAT_ROLE", "lambda"),
+        ("LEAT_ROLE", "deliver"),
+        ("LEAT_ROLE", "sweep"),
+        ("AWS_LAMBDA_INITIALIZATION_TYPE", "native-http"),
+    ] {
+        let variables = [
+            kind,
+            (READ_ONLY, "1"),
+            ("AWS_LAMBDA_RUNTIME_API", "127.0.0.1:9001"),
+        ];
+        assert!(
+            check_words("", &variables).unwrap_err().contains(REFUSAL),
+            "{kind:?}"
         );
     }
 }
@@ -524,7 +658,7 @@ fn every_flag_has_a_help_text() {
 fn the_documentation_lists_every_flag_of_servers_and_functions_with_its_help_text() {
     let documented = documented_settings();
     let command = CommandLine::command();
-    // The page leaves the flags of the tools to `--help`.
+    // The page leaves the flags of the other commands to `--help`.
     let services = ["serve", "lambda"].map(|name| command.find_subcommand(name).expect(name));
     let flags = flags_of(services.into_iter().chain([&command]));
     for (flag, [variable, default, meaning]) in &flags {

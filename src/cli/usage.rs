@@ -1,77 +1,60 @@
-//! The subcommands for backup, export, import, retention and repair, and their validated settings.
-//!
-//! Each submodule turns the flags of its command into a [`Tool`].
+//! Why the program exits without running a command: wrong usage, `--help` or `--version`.
 
-use clap::{Subcommand, error::ContextKind};
+use std::io::{self, Write};
+use std::process::ExitCode;
 
-use crate::cli::common::flags::CommonArgs;
-use crate::cli::config::{InspectConfig, SweepConfig};
-use crate::cli::{backup::flags as backup, events::flags as events, repair::flags as repair};
-use crate::cli::{retention::flags as retention, transfer::flags as transfer};
-use crate::process::checker::Checker;
+use clap::error::ContextKind;
 
-#[derive(Debug, Subcommand)]
-pub(crate) enum ToolArgs {
-    /// Write records as JSON Lines
-    #[command(after_help = transfer::EXPORT_EXAMPLES)]
-    Export(transfer::ExportArgs),
-    /// Append records or events from JSON Lines, without duplicates
-    #[command(after_help = transfer::IMPORT_EXAMPLES)]
-    Import(transfer::ImportArgs),
-    /// Change the retention of a basin's feed and all its streams, including future ones
-    #[command(after_help = retention::EXAMPLES)]
-    Retention(retention::RetentionArgs),
-    /// Save the store as a new generation of a backup
-    #[command(after_help = backup::BACKUP_EXAMPLES)]
-    Backup(backup::BackupArgs),
-    /// List, verify or prune the generations of a backup
-    #[command(after_help = backup::GENERATIONS_EXAMPLES)]
-    Generations(backup::GenerationsArgs),
-    /// After a deletion, or the loss of the store: copy whole streams back from a backup
-    #[command(after_help = backup::RESTORE_EXAMPLES)]
-    Restore(backup::RestoreArgs),
-    #[command(skip)]
-    BackupFunction(backup::FunctionArgs),
-    /// After damage or a wrong trim: fix streams in place, with or without a backup
-    #[command(after_help = repair::EXAMPLES)]
-    Repair(repair::RepairArgs),
-}
+use crate::cli::environment;
 
-/// A command with its settings. All values are valid.
 #[derive(Debug)]
-pub(crate) enum Tool {
-    Backup(backup::BackupConfig),
-    /// The script to print.
-    Completions(Vec<u8>),
-    Events(events::EventsConfig),
-    Export(transfer::ExportConfig),
-    Import(transfer::ImportConfig),
-    /// `leat inspect --largest`, with the number of streams.
-    LargestStreams(InspectConfig, usize),
-    /// `leat sweep --orphans`.
-    OrphanSweep(SweepConfig),
-    Repair(repair::RepairConfig),
-    Retention(retention::RetentionConfig),
+pub(super) enum UsageError {
+    /// Unknown or incomplete flags, `--help` or `--version`.
+    CommandLine(Box<clap::Error>),
+    /// All invalid values, one line each.
+    Values(Vec<String>),
 }
 
-impl ToolArgs {
-    /// Checks the flags of the command, and returns those that all commands have.
-    pub(crate) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
+impl From<clap::Error> for UsageError {
+    fn from(error: clap::Error) -> Self {
+        match advice(&error) {
+            Some(line) => Self::Values(vec![line]),
+            None => Self::CommandLine(Box::new(error)),
+        }
+    }
+}
+
+impl UsageError {
+    /// Prints the error. The exit code is 0 for `--help` and `--version`, and otherwise 2.
+    pub(super) fn report(&self) -> ExitCode {
+        // An error of stdout or stderr cannot be reported.
+        let _ = self.print();
         match self {
-            Self::Backup(args) => args.check(checker),
-            Self::Generations(args) => args.check(checker),
-            Self::Restore(args) => args.check(checker),
-            Self::BackupFunction(args) => args.check(checker),
-            Self::Export(args) => args.check(checker),
-            Self::Import(args) => args.check(checker),
-            Self::Retention(args) => args.split(),
-            Self::Repair(args) => args.check(checker),
+            Self::CommandLine(error) if !error.use_stderr() => ExitCode::SUCCESS,
+            Self::CommandLine(_) | Self::Values(_) => ExitCode::from(2),
+        }
+    }
+
+    /// Prints help and version to stdout, errors to stderr.
+    fn print(&self) -> io::Result<()> {
+        match self {
+            Self::CommandLine(error) => error.print(),
+            Self::Values(lines) => {
+                let mut stderr = io::stderr().lock();
+                for line in lines {
+                    writeln!(stderr, "error: {line}")?;
+                }
+                for line in environment::misspelled_variables() {
+                    writeln!(stderr, "warning: {line}")?;
+                }
+                writeln!(stderr, "\nFor more information, try 'leat --help'.")
+            }
         }
     }
 }
 
 /// Names the command for a word that people try. The parser only knows spellings, and would suggest `repair` for `read`.
-pub(crate) fn advice(error: &clap::Error) -> Option<String> {
+fn advice(error: &clap::Error) -> Option<String> {
     let word = error
         .get(ContextKind::InvalidSubcommand)
         .or(error.get(ContextKind::InvalidArg))?

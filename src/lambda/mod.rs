@@ -47,7 +47,6 @@ use crate::api::{
     self, DecodedPath, GatewayLimits, MalformedRequest, Renewal, RequestScope, Streamed, Throttle,
     sleep_until,
 };
-use crate::cli::config::Responses;
 use crate::lambda::answer::{Answer, TooLong};
 pub(crate) use crate::lambda::delivery::{Queue, run_deliveries};
 pub(crate) use crate::lambda::embedded_metrics::EmbeddedMetrics;
@@ -83,6 +82,16 @@ pub enum Error {
     /// A response failed after its first part. The client notices this only if the process ends.
     #[error("a response failed while it was sent")]
     BrokenResponse,
+}
+
+/// How responses are sent to gateways that support both ways.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Responses {
+    /// In parts, as they are produced: for a Function URL with `RESPONSE_STREAM` or a REST API with response transfer
+    /// mode `STREAM`.
+    Stream,
+    /// As a whole, at most 6 MB.
+    Buffer,
 }
 
 /// Settings of a function.

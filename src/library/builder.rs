@@ -9,9 +9,10 @@ use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 use futures::FutureExt;
 
 use crate::engine::{self, JournalOptions};
-use crate::library::config::{DeliveryConfig, LibraryConfig};
-use crate::library::{Leat, Process, testing::TestClock};
-use crate::process::stores::{self, BoxError};
+use crate::library::{Leat, deliveries::DeliveryConfig, testing::TestClock};
+use crate::process::checker::{MEMORY_MIB, MIB};
+use crate::process::{BoxError, Checker, Process, ProcessKind, stores};
+use crate::runtime::executable::is_function;
 use crate::service::Options;
 use crate::{serve, types::time::Clock};
 
@@ -37,6 +38,7 @@ pub struct Builder {
     memory_mib: Option<usize>,
     sweep_interval: Option<Duration>,
     deliveries: DeliveryConfig,
+    receivers: Vec<String>,
     // Programs may rely on the builder being unwind safe. A panic cannot leave the clock half changed.
     test_clock: Option<Arc<AssertUnwindSafe<TestClock>>>,
 }
@@ -49,6 +51,7 @@ impl Builder {
             memory_mib: None,
             sweep_interval: Some(SWEEP_INTERVAL),
             deliveries: DeliveryConfig::default(),
+            receivers: Vec::new(),
             test_clock: None,
         }
     }
@@ -104,8 +107,7 @@ impl Builder {
         mut self,
         receivers: impl IntoIterator<Item = impl Into<String>>,
     ) -> Self {
-        let receivers = receivers.into_iter().map(Into::into);
-        self.deliveries.receivers.extend(receivers);
+        self.receivers.extend(receivers.into_iter().map(Into::into));
         self
     }
 
@@ -119,49 +121,60 @@ impl Builder {
     /// Opens the store: see [`Leat::open`].
     pub async fn open(self) -> Result<Leat, OpenError> {
         let express_url = self.express_url.as_deref();
-        let config = LibraryConfig::check(&self.url, express_url, self.memory_mib, self.deliveries);
-        let LibraryConfig {
-            stores,
-            memory_bytes,
-            is_function,
-            deliveries,
-        } = config.map_err(|problems| OpenError(problems.join("; ").into()))?;
-        let (process, journal) = if self.test_clock.is_some() {
-            if stores.main.bucket().is_some() || stores.main.is_folder() || express_url.is_some() {
+        let mut checker = Checker::of_process();
+        let urls = checker.stores(["url", "express_store"], &self.url, express_url);
+        let memory_bytes = check_memory(&mut checker, self.memory_mib);
+        let deliveries = self.deliveries.check(&self.receivers, &mut checker);
+        let checked = checker.finish(());
+        checked.map_err(|problems| OpenError(problems.join("; ").into()))?;
+
+        let (kind, journal) = if self.test_clock.is_some() {
+            if urls.main.bucket().is_some() || urls.main.is_folder() || express_url.is_some() {
                 let why = "test_clock needs the store `memory:`, because it would give lasting events wrong times";
                 return Err(OpenError(why.into()));
             }
-            (Process::Test, None)
-        } else if is_function {
-            (Process::Function, None)
+            (ProcessKind::Test, None)
+        } else if is_function() {
+            (ProcessKind::Function, None)
         } else {
             let sweep_interval = self.sweep_interval;
-            let process = Process::Server { sweep_interval };
-            (process, Some(JournalOptions::default()))
+            let kind = ProcessKind::Server { sweep_interval };
+            (kind, Some(JournalOptions::default()))
         };
         serve::install_crypto();
         let clock = Clock::system();
-        let (store, _) = stores::open(&stores, process.open_mode(), &clock)
-            .boxed()
-            .await
-            .map_err(OpenError)?;
+        let opened = stores::open(&urls, kind.open_mode(), &clock).boxed().await;
+        let (mut stores, _) = opened.map_err(OpenError)?;
         let engine = engine::Options {
             journal,
             ..engine::Options::default()
-        }
-        .with_memory(memory_bytes);
-        let options = Options {
-            engine,
+        };
+        let mut options = Options {
+            engine: engine.with_memory(memory_bytes),
             ..Options::default()
         };
-        // Opening has set `clock` to the time of the store, which a test clock must not follow.
-        let test_clock = self.test_clock.as_deref();
-        let clock = test_clock.map_or(clock, |test| test.clock.clone());
-        let leat = Leat::start(store, &stores, clock, options, process);
-        match test_clock {
-            Some(test) => leat.service().subscriptions().set_webhooks(test.webhooks()),
-            None => leat.set_up_deliveries(deliveries),
+        if let Some(test) = &self.test_clock {
+            // Opening has set `clock` to the time of the store, which a test clock must not follow.
+            stores.clock = test.clock.clone();
+            options.deliveries.webhooks = Some(test.webhooks());
+            return Ok(Leat::new(Process::start(kind, stores, options), None));
         }
-        Ok(leat)
+        options.deliveries = deliveries.options(kind);
+        let process = Process::start(kind, stores, options);
+        Ok(Leat::new(process, Some(deliveries)))
     }
+}
+
+/// The memory for clients and caches, in bytes.
+fn check_memory(checker: &mut Checker<'_>, mib: Option<usize>) -> usize {
+    let Some(mib) = mib else {
+        return checker.default_memory();
+    };
+    if !MEMORY_MIB.contains(&mib) {
+        let (min, max) = MEMORY_MIB.into_inner();
+        checker.problem(format!(
+            "memory_mib is {mib}; it must be a number from {min} to {max}"
+        ));
+    }
+    mib.saturating_mul(MIB)
 }

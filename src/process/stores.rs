@@ -4,12 +4,12 @@
 //! together, because a wrong or empty express store would make streams look lost. An outage of the known express store
 //! does not prevent the start, since the other streams still work. See `docs/design/stores.md`.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures::FutureExt;
 
-use crate::cli::config::{ExpressStore, Stores};
-use crate::service::{Options, usage::Prices};
+use crate::process::BoxError;
+use crate::service::{Options, Service, usage::Prices};
 use crate::storage::startup::{self, NamedStore, OpenMode, OpenedStore, StartupError};
 use crate::storage::{format::store_record::StoreRecord, identified::Identified, key};
 use crate::store::{
@@ -17,17 +17,68 @@ use crate::store::{
 };
 use crate::types::{error, time::Clock};
 
-pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
-
 /// Largest cache of chunks in a folder. The operating system caches its files anyway, and a cache that keeps growing costs a page
 /// fault for every 4 KiB that a follower reads.
 const FOLDER_CACHE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Timeout of a command's loads and commits. No client waits for them, so it is longer than that of a server.
-const COMMAND_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout of the loads and commits of a command that uploads up to 16 MiB at once, which alone takes half a minute on
-/// a line of 5 Mbit/s.
-pub(crate) const TRANSFER_WRITE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Where the data is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Stores {
+    /// `LEAT_STORE`; default the folder `leat-data` in the working directory.
+    pub(crate) main: StoreUrl,
+    /// `LEAT_EXPRESS_STORE`; default [`ExpressStore::Main`].
+    pub(crate) express: ExpressStore,
+}
+
+impl Stores {
+    /// The express store, if there is one.
+    #[must_use]
+    pub(crate) fn separate_express(&self) -> Option<&StoreUrl> {
+        match &self.express {
+            ExpressStore::Separate(url) => Some(url),
+            ExpressStore::Main | ExpressStore::Refused => None,
+        }
+    }
+}
+
+/// Where appends to streams of class `express` are stored first.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ExpressStore {
+    /// In the main store, like those of class `standard`.
+    Main,
+    /// In a store of their own.
+    Separate(StoreUrl),
+    /// Nowhere: such streams are refused.
+    Refused,
+}
+
+/// The stores of a process after they have passed their checks.
+pub(crate) struct CheckedStores {
+    pub(crate) urls: Stores,
+    /// Routes each key to the main store or the express store.
+    pub(crate) combined: Arc<dyn Store>,
+    /// Follows the time of the main store.
+    pub(crate) clock: Clock,
+}
+
+impl CheckedStores {
+    /// Builds the service. It gets the URLs for its safety checks, and the prices and caches that suit the stores.
+    pub(crate) fn service(self, mut options: Options) -> Service {
+        let urls = &self.urls;
+        options.store_url = Some(urls.main.clone());
+        options.express_url = urls.separate_express().cloned();
+        options.engine.has_express_store = options.express_url.is_some();
+        options.accepts_express = urls.express != ExpressStore::Refused;
+        if urls.main.is_directory_bucket() {
+            options.prices = Prices::S3_EXPRESS;
+        }
+        if urls.main.is_folder() {
+            options.engine.cache_bytes_max =
+                options.engine.cache_bytes_max.min(FOLDER_CACHE_BYTES_MAX);
+        }
+        Service::new(self.combined, self.clock, options)
+    }
+}
 
 /// Opens the main store and the express store as one, and checks that they belong together. Sets the clock to the time of the
 /// main store.
@@ -35,7 +86,7 @@ pub(crate) async fn open(
     stores: &Stores,
     mode: OpenMode,
     clock: &Clock,
-) -> Result<(Arc<dyn Store>, OpenedStore), BoxError> {
+) -> Result<(CheckedStores, OpenedStore), BoxError> {
     let express_mode = if mode == OpenMode::ReadOnly {
         mode
     } else {
@@ -46,7 +97,9 @@ pub(crate) async fn open(
         main,
         opened,
         express,
-    } = open_both(stores, [mode, express_mode], clock).await?;
+    } = open_both(stores, [mode, express_mode], clock)
+        .boxed()
+        .await?;
     let url = stores.separate_express().map(ToString::to_string);
     match (express, &main.record.express) {
         // Other streams must work during an outage of the express store.
@@ -59,7 +112,12 @@ pub(crate) async fn open(
         }
         (express, _) => startup::check_express(&main, express.transpose()?.as_ref(), mode).await?,
     }
-    Ok((store, opened))
+    let checked = CheckedStores {
+        urls: stores.clone(),
+        combined: store,
+        clock: clock.clone(),
+    };
+    Ok((checked, opened))
 }
 
 /// Fails if opening the stores would change a folder, to finish a write after a crash.
@@ -68,42 +126,6 @@ pub(crate) fn check_need_no_recovery(stores: &Stores) -> store::Result<()> {
         .chain(stores.separate_express())
         .filter_map(StoreUrl::folder)
         .try_for_each(store::check_needs_no_recovery)
-}
-
-/// Adjusts the options of the service to the kinds of the stores: prices, cache size, and support for express streams.
-pub(crate) fn for_stores(mut options: Options, stores: &Stores) -> Options {
-    if stores.main.is_directory_bucket() {
-        options.prices = Prices::S3_EXPRESS;
-    }
-    if stores.main.is_folder() {
-        options.engine.cache_bytes_max = options.engine.cache_bytes_max.min(FOLDER_CACHE_BYTES_MAX);
-    }
-    options.engine.has_express_store = stores.separate_express().is_some();
-    options.accepts_express = stores.express != ExpressStore::Refused;
-    options
-}
-
-/// How a command with `--dry-run` opens the store.
-pub(crate) fn open_mode(is_dry_run: bool) -> OpenMode {
-    if is_dry_run {
-        OpenMode::ReadOnly
-    } else {
-        OpenMode::Existing
-    }
-}
-
-/// The options of the service in a process that serves no clients, such as a sweep.
-pub(crate) fn for_command(stores: &Stores) -> Options {
-    let mut options = for_stores(Options::default(), stores);
-    options.engine.write_timeout = COMMAND_WRITE_TIMEOUT;
-    options
-}
-
-/// The options of the service in a command that may fill a slow line, such as an import or a restore.
-pub(crate) fn for_transfers(stores: &Stores) -> Options {
-    let mut options = for_command(stores);
-    options.engine.write_timeout = TRANSFER_WRITE_TIMEOUT;
-    options
 }
 
 /// Whether the main store was created.
@@ -150,8 +172,8 @@ pub(crate) async fn open_both(
     };
     let express = connect(url, &Clock::system()).await?;
     let (opened, mut opened_express) = tokio::join!(
-        Box::pin(connected.open(mode)),
-        Box::pin(express.open(express_mode))
+        connected.open(mode).boxed(),
+        express.open(express_mode).boxed()
     );
     let opened = opened?;
     let main = connected.named(&opened);
@@ -234,7 +256,7 @@ impl UncheckedStore<'_> {
     }
 
     /// Opens the store and sets the clock to its time.
-    pub(crate) async fn open(&self, mode: OpenMode) -> Result<OpenedStore, BoxError> {
+    async fn open(&self, mode: OpenMode) -> Result<OpenedStore, BoxError> {
         let Self {
             url,
             endpoint,
@@ -245,7 +267,7 @@ impl UncheckedStore<'_> {
         let bucket = url.bucket().map(|(name, _prefix)| (name, options));
         // Retry failed requests. The first read must not take longer than a Lambda function has to start.
         let patient = Retrying::new(store.clone());
-        let open = |mode| Box::pin(startup::open_in(bucket, &patient, endpoint, mode, clock));
+        let open = |mode| startup::open_in(bucket, &patient, endpoint, mode, clock).boxed();
         let mut opened = open(mode).await;
         if let Err(StartupError::Probe(ProbeError::Refused { error })) = &opened
             && error.is_out_of_space()
@@ -307,43 +329,27 @@ pub(crate) async fn check_is_lost(main: &NamedStore, express: &NamedStore) -> Re
     }
 }
 
-/// Describes the stores for the startup banner. A new store is marked as such, which reveals a mistyped URL.
-pub(crate) fn describe(Stores { main, express }: &Stores, is_new: bool) -> String {
-    let main_url = format!("{main}{}", if is_new { " (new, empty)" } else { "" });
-    match express {
-        ExpressStore::Separate(express) => format!("{main_url}\nexpress: {express}"),
-        // Only a bucket gets this note. In a folder or in memory, an express store would gain nothing.
-        ExpressStore::Main if main.bucket().is_some() => {
-            format!(
-                "{main_url}\nexpress: streams of this class only have a shorter flush interval, because --express-store is not set"
-            )
-        }
-        ExpressStore::Main | ExpressStore::Refused => main_url,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_a_folder_has_a_small_cache_of_chunks_whatever_the_memory() {
+    #[tokio::test]
+    async fn only_a_folder_has_a_small_cache_of_chunks_whatever_the_memory() {
         let cache_mib = |url: &str, memory_mib: usize| {
             let engine = crate::engine::Options::default().with_memory(memory_mib << 20);
-            let stores = Stores {
-                main: url.parse().unwrap(),
-                express: ExpressStore::Main,
-            };
-            for_stores(
-                Options {
-                    engine,
-                    ..Options::default()
+            let stores = CheckedStores {
+                urls: Stores {
+                    main: url.parse().unwrap(),
+                    express: ExpressStore::Main,
                 },
-                &stores,
-            )
-            .engine
-            .cache_bytes_max
-                >> 20
+                combined: store::memory(),
+                clock: Clock::system(),
+            };
+            let service = stores.service(Options {
+                engine,
+                ..Options::default()
+            });
+            service.engine().options().cache_bytes_max >> 20
         };
         assert_eq!(
             [

@@ -66,13 +66,13 @@ use crate::service::lifecycle::container::Containers;
 use crate::service::readiness::Readiness;
 use crate::service::restore::Restore;
 use crate::service::s2::{BasinDeletion, Basins, CreationRate, StreamRecords, Streams};
-use crate::service::subscriptions::Subscriptions;
+use crate::service::subscriptions::{DeliveryOptions, Subscriptions};
 use crate::service::transfer::Transfer;
 use crate::service::usage::{Prices, Usage};
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::bucket::BucketRecord;
 use crate::storage::format::identity::INTERNAL;
-use crate::store::Store;
+use crate::store::{Store, StoreUrl};
 use crate::types::access::{Mode, Operation};
 use crate::types::config::StorageClass;
 use crate::types::feed::FeedFilter;
@@ -87,6 +87,14 @@ const WRITERS_TIMEOUT: Duration = Duration::from_millis(400);
 /// Settings of the service.
 #[derive(Clone, Debug)]
 pub struct Options {
+    /// With [`Mode::Read`], every change fails with [`Denial::ReadOnlyServer`].
+    pub mode: Mode,
+    /// URL of the main store, for the checks whether it is a copy or keeps old versions. The store of a test has none.
+    pub store_url: Option<StoreUrl>,
+    /// URL of the express store, if there is one.
+    pub express_url: Option<StoreUrl>,
+    /// How the process takes part in the deliveries of subscriptions.
+    pub deliveries: DeliveryOptions,
     /// Storage class of streams whose configuration names none.
     pub default_storage_class: StorageClass,
     /// Whether streams of class `express` are accepted.
@@ -102,6 +110,10 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
+            mode: Mode::Write,
+            store_url: None,
+            express_url: None,
+            deliveries: DeliveryOptions::default(),
             default_storage_class: StorageClass::default(),
             accepts_express: true,
             usage_interval: Duration::from_secs(60),
@@ -147,20 +159,14 @@ struct Parts {
 }
 
 impl Service {
-    /// A service over this store.
+    /// A service over this store. Nothing needs to be set afterwards.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, clock: Clock, options: Options) -> Self {
-        Self::with_mode(store, clock, options, Mode::Write)
-    }
-
-    /// Like [`Service::new`]. With [`Mode::Read`], every change fails with [`Denial::ReadOnlyServer`].
-    pub(crate) fn with_mode(
-        store: Arc<dyn Store>,
-        clock: Clock,
-        options: Options,
-        mode: Mode,
-    ) -> Self {
         let Options {
+            mode,
+            store_url,
+            express_url,
+            deliveries,
             default_storage_class,
             accepts_express,
             usage_interval,
@@ -185,7 +191,7 @@ impl Service {
         let parts = Parts {
             tokens: Arc::new(AccessTokens::new(context.clone())),
             readiness: Arc::new(Readiness::new(context.clone())),
-            versioning: Arc::default(),
+            versioning: Arc::new(VersioningCheck::new(store_url.clone(), express_url)),
             usage: Arc::new(Usage::new(
                 context.clone(),
                 containers.clone(),
@@ -195,7 +201,13 @@ impl Service {
             basins: Arc::new(Basins::new(context.clone(), containers.clone())),
             events: Events(streams.clone()),
             records: StreamRecords::new(streams.clone(), creations_by_reads),
-            subscriptions: Subscriptions::new(&lifecycle, feeds.clone(), durable.clone()),
+            subscriptions: Subscriptions::new(
+                &lifecycle,
+                feeds.clone(),
+                durable.clone(),
+                deliveries,
+                store_url,
+            ),
             context,
             containers,
             lifecycle,

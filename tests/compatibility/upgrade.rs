@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use leat::api::{self, ApiOptions, Auth, RootToken};
+use leat::api::{ApiOptions, Auth, RootToken};
 use leat::cli::inspect::Listing;
 use leat::cli::inspect::{Inspector, Report};
 use leat::runtime::progress::Progress;
@@ -20,7 +20,7 @@ use crate::fake_store::timed;
 use crate::fixture::{
     BASIN, BUCKET_URL, Contents, Fixture, ROOT_TOKEN, Recorded, in_basin, produce,
 };
-use crate::support::client::Client;
+use crate::support::client::{Client, router_with_webhooks};
 use crate::support::extent::runs_all_cases;
 
 /// The fixtures, oldest first.
@@ -237,7 +237,7 @@ impl Upgraded {
             clock: self.clock.clone(),
             ..ApiOptions::default()
         };
-        Client::of_router(api::router(service, options), BASIN).with_token(ROOT_TOKEN)
+        Client::of_router(router_with_webhooks(service, options), BASIN).with_token(ROOT_TOKEN)
     }
 
     fn inspector(&self) -> Inspector {

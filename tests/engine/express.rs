@@ -450,7 +450,7 @@ async fn streams_that_the_express_store_has_lost_continue_from_a_copy() {
         .await
         .expect_err("the records are gone");
     assert!(error.to_string().contains("leat recover"), "{error}");
-    let config = |dry_run| leat::cli::config::RecoverConfig { dry_run, yes: true };
+    let config = |dry_run| leat::cli::recover::RecoverConfig { dry_run, yes: true };
     let busy = lost.process().faults;
     busy.inject(Operation::Replace, "manifest/", 1, Fault::Conflict);
     leat::cli::recover::run(Arc::new(busy), config(false), &mut Vec::new())
@@ -621,7 +621,7 @@ async fn a_server_that_runs_during_the_recovery_continues_with_the_restored_stre
     {
         cluster.store.delete(&listed.key).await.expect("deleted");
     }
-    let config = leat::cli::config::RecoverConfig {
+    let config = leat::cli::recover::RecoverConfig {
         dry_run: false,
         yes: true,
     };

@@ -10,9 +10,10 @@ use std::time::Duration;
 use axum::{Router, body::Body};
 use bytes::Bytes;
 use http::HeaderMap;
+use leat::api::{ApiOptions, HttpWebhooks, Receivers};
 use leat::service::{Options, Service};
 use leat::store::{Retrying, Store};
-use leat::{api::ApiOptions, types::time::Clock};
+use leat::types::time::Clock;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::ResponseBuilderExt as _;
 use serde_json::{Value, json};
@@ -184,7 +185,7 @@ impl Client {
             Clock::system(),
             Options::default(),
         );
-        Self::of_router(leat::api::router(service, options), "test-basin")
+        Self::of_router(router_with_webhooks(service, options), "test-basin")
     }
 
     /// The same on a new store with a basin and the stream `s`, which has these records.
@@ -695,4 +696,11 @@ pub fn raw_status(answer: &str) -> u16 {
         .nth(1)
         .and_then(|code| code.parse().ok())
         .unwrap_or_else(|| panic!("{answer:?}"))
+}
+
+/// The router of a service that signs and sends webhooks as a server does, to public addresses only.
+pub fn router_with_webhooks(service: Service, options: ApiOptions) -> Router {
+    let webhooks = HttpWebhooks::new(options.auth.clone(), Receivers::default());
+    service.subscriptions().set_webhooks(Arc::new(webhooks));
+    leat::api::router(service, options)
 }

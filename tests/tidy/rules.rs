@@ -11,16 +11,17 @@ const FILE_LINES_MAX: usize = 600;
 /// paths that contains it.
 const LAYERS: &[&[&str]] = &[
     &["main", "lib"],
-    &["commands"],
+    &["cli"],
     &["library"],
-    &["serve", "lambda", "tools"],
-    &["config"],
+    &["serve", "lambda"],
+    &["process"],
     &["api", "client"],
     &["sweeper", "backup"],
     &["service"],
     &[
         "service::subscriptions",
         "service::details",
+        "service::owners",
         "service::restore",
         "service::transfer",
     ],
@@ -136,7 +137,7 @@ const IMPURE: [(&str, &str); 11] = [
 ];
 
 /// Third-party crates and parts of `std`, and the only files that may use them.
-const CONFINED: [(&str, &[&str]); 40] = [
+const CONFINED: [(&str, &[&str]); 41] = [
     (
         "axum",
         &[
@@ -238,10 +239,10 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ("aws_credential_types", &["src/store/*"]),
     ("aws_smithy_http_client", &["src/store/aws/mod.rs"]),
     ("aws_types", &["src/store/*"]),
-    ("aws_sdk_s3", &["src/tools/setup/*", "src/store/*"]),
+    ("aws_sdk_s3", &["src/cli/setup/*", "src/store/*"]),
     ("aws_sdk_sqs", &["src/store/queue.rs"]),
     ("subtle", &["src/api/http/security/root_token.rs"]),
-    ("md5", &["src/tools/setup/*"]),
+    ("md5", &["src/cli/setup/*"]),
     (
         "prost",
         &[
@@ -250,7 +251,16 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/types/record.rs",
         ],
     ),
-    ("clap", &["src/config/*"]),
+    ("clap", &["src/cli/*"]),
+    // `CheckedStores::service` passes the URLs for the safety checks. The other two files build services that reach none.
+    (
+        "Service::new",
+        &[
+            "src/process/stores.rs",
+            "src/cli/repair/work.rs",
+            "src/cli/backup/mod.rs",
+        ],
+    ),
     // A program that uses the library chooses its own allocator.
     ("tikv_jemallocator", &["src/main.rs"]),
     (
@@ -263,7 +273,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
         &[
             "src/runtime/telemetry/exporter.rs",
             "src/runtime/telemetry/mod.rs",
-            "src/commands/server.rs",
+            "src/cli/serve/mod.rs",
             "src/api/*",
         ],
     ),
@@ -289,8 +299,9 @@ const CONFINED: [(&str, &[&str]); 40] = [
     (
         "std::env",
         &[
-            "src/config/mod.rs",
-            "src/config/environment.rs",
+            "src/cli/mod.rs",
+            "src/cli/environment.rs",
+            "src/process/checker.rs",
             "src/runtime/executable.rs",
             "src/runtime/proxy.rs",
             "src/store/aws/profile_check.rs",
@@ -298,10 +309,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
         ],
     ),
     ("std::time::SystemTime", &["src/types/time.rs"]),
-    (
-        "std::process",
-        &["src/commands*", "src/config/environment.rs", "src/main.rs"],
-    ),
+    ("std::process", &["src/cli/*", "src/main.rs"]),
 ];
 
 /// Whether a path equals a pattern, which may end in `*`.

@@ -1,7 +1,7 @@
 //! Flags and settings of `leat backup`, `leat generations` and `leat restore`.
 //!
 //! The backup function takes the same settings from variables. All become a [`BackupConfig`], and only their form is
-//! checked here. `commands/backup.rs` checks whether the backup's location is safe. Doc comments on flags are `--help`
+//! checked here. `location.rs` checks whether the backup's location is safe. Doc comments on flags are `--help`
 //! texts.
 
 use std::{ops::RangeInclusive, time::Duration};
@@ -9,9 +9,8 @@ use std::{ops::RangeInclusive, time::Duration};
 use clap::Args;
 
 use crate::backup::{Copies, Expired, FeedUse, Mode, Schedule, Selection};
-use crate::cli::common::flags::{CommonArgs, ReportArgs};
-use crate::cli::usage::Tool;
-use crate::process::checker::Checker;
+use crate::cli::common::flags::{CommonArgs, ReportArgs, check_container, check_stream};
+use crate::process::Checker;
 use crate::runtime::telemetry::OutputFormat;
 use crate::store::StoreUrl;
 use crate::types::{name::ContainerName, time::rfc3339_ms};
@@ -228,31 +227,26 @@ pub(crate) struct RestoreConfig {
     pub(crate) yes: bool,
 }
 
-type ToolSettings = (Tool, CommonArgs);
+/// The settings of a command, and its flags for the stores and the log, which are not checked yet.
+pub(crate) type Settings = (BackupConfig, CommonArgs);
 
 impl SharedArgs {
-    fn check(
-        self,
-        checker: &mut Checker<'_>,
-        flag: &str,
-        url: &str,
-        action: Action,
-    ) -> ToolSettings {
+    fn check(self, checker: &mut Checker<'_>, flag: &str, url: &str, action: Action) -> Settings {
         let url = backup_url(checker, &format!("{flag} (LEAT_BACKUP)"), url);
         let config = BackupConfig {
             url,
             profile: self.backup_profile,
-            format: checker.report_format(&self.report),
+            format: self.report.check(checker),
             action,
         };
-        (Tool::Backup(config), self.common)
+        (config, self.common)
     }
 }
 
 impl BackupArgs {
-    pub(crate) fn check(self, checker: &mut Checker<'_>) -> ToolSettings {
+    pub(crate) fn check(self, checker: &mut Checker<'_>) -> Settings {
         let action = Action::Save {
-            scope: checker.container(self.container.as_deref(), self.bucket),
+            scope: check_container(checker, self.container.as_deref(), self.bucket),
             copies: if self.full {
                 Copies::Everything
             } else {
@@ -267,7 +261,7 @@ impl BackupArgs {
 }
 
 impl FunctionArgs {
-    pub(crate) fn check(self, checker: &mut Checker<'_>) -> ToolSettings {
+    pub(crate) fn check(self, checker: &mut Checker<'_>) -> Settings {
         let name = "LEAT_BACKUP_INTERVAL_HOURS";
         let hours = checker.number(name, &self.interval_hours, INTERVAL_HOURS);
         let keep_ms = keep_ms(checker, "LEAT_BACKUP_KEEP_DAYS", self.keep_days);
@@ -281,7 +275,7 @@ impl FunctionArgs {
 }
 
 impl GenerationsArgs {
-    pub(crate) fn check(self, checker: &mut Checker<'_>) -> ToolSettings {
+    pub(crate) fn check(self, checker: &mut Checker<'_>) -> Settings {
         let action = match keep_ms(checker, "--keep-days", self.keep_days) {
             Some(keep_ms) => Action::Prune {
                 keep_ms,
@@ -299,9 +293,9 @@ impl GenerationsArgs {
 }
 
 impl RestoreArgs {
-    pub(crate) fn check(self, checker: &mut Checker<'_>) -> ToolSettings {
-        let container = checker.container(self.container.as_deref(), self.bucket);
-        let selection = match (container, checker.stream(self.stream.as_deref())) {
+    pub(crate) fn check(self, checker: &mut Checker<'_>) -> Settings {
+        let container = check_container(checker, self.container.as_deref(), self.bucket);
+        let selection = match (container, check_stream(checker, self.stream.as_deref())) {
             (Some(container), Some(stream)) => Selection::Stream(container, stream),
             (Some(container), None) => Selection::Container(container),
             (None, _) => Selection::Store,

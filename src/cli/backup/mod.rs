@@ -1,36 +1,47 @@
 //! `leat backup`, `leat generations`, `leat restore`, and the function that makes backups.
 //!
-//! `src/backup` does the work. This file opens the store and the backup, asks before a restore, and sets the exit
-//! code. It also refuses setups in which a backup would give false safety: one that lies inside the store, that a
-//! lifecycle rule would expire, or that belongs to the original of a copied store.
+//! `src/backup` does the work. This file opens the store and the backup, asks before a restore, and sets the exit code.
 
-pub(crate) mod flags;
+pub(super) mod flags;
+pub(super) mod location;
 
 use std::io::{self, Write};
-use std::{process::ExitCode, sync::Arc};
+use std::process::ExitCode;
+
+use futures::FutureExt;
 
 use crate::backup::{Backup, Expired, Mode};
-use crate::cli::backup::flags::{Action, BackupConfig, RestoreConfig};
+use crate::cli::backup::flags::{Action, BackupConfig, RestoreConfig, Settings};
+use crate::cli::backup::location::{check_apart, open, open_to_save};
+use crate::cli::common::job::{Job, Outcome, mode_of};
 use crate::cli::common::output::{Stdout, exit_code, report};
-use crate::cli::config::Stores;
-use crate::cli::setup;
-use crate::lambda;
-use crate::library::USAGE_TIMEOUT;
-use crate::process::stores::{self, BoxError, for_transfers};
+use crate::process::command::{open_for_command, transfer_options};
+use crate::process::{BoxError, Checker, Stores, stores, write_last_usage};
 use crate::runtime::question::confirm;
 use crate::runtime::telemetry::OutputFormat;
 use crate::serve::raise_file_limit;
 use crate::service::{Options, Service};
-use crate::storage::format::backup::{GENERATIONS, OBJECTS};
-use crate::storage::key;
 use crate::storage::startup::OpenMode;
-use crate::store::{self, ListQuery, Metered, Retrying, S3Options, Store, StoreUrl};
-use crate::types::{error::ErrorWithCause, time::Clock};
+use crate::types::{access, error::ErrorWithCause, time::Clock};
+use crate::{lambda, store};
 
 /// Memory for the caches of the engine. Each stream is used once.
 const CACHES_BYTES: usize = 64 * 1024 * 1024;
 
-pub(crate) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+pub(super) fn job((config, common): Settings, checker: &mut Checker<'_>) -> Job {
+    let (stores, log) = common.check(checker);
+    let mode = match &config.action {
+        Action::Function(_) => return Job::scheduled(log, run(config, stores)),
+        Action::List | Action::Verify => access::Mode::Read,
+        Action::Save { .. } => access::Mode::Write,
+        Action::Prune { mode, .. } => mode_of(matches!(mode, Mode::DryRun)),
+        Action::Restore(config) => mode_of(config.dry_run),
+    };
+    Job::command(log, mode, run(config, stores))
+}
+
+async fn run(config: BackupConfig, stores: Stores) -> Outcome {
+    let stores = &stores;
     // The store and the backup can have hundreds of connections together.
     raise_file_limit();
     let format = config.format;
@@ -104,7 +115,7 @@ async fn restore(
     config: &RestoreConfig,
     stores: &Stores,
     format: OutputFormat,
-) -> Result<ExitCode, BoxError> {
+) -> Outcome {
     let exists = stores::exists(stores).await?;
     let current = if exists {
         service(stores, OpenMode::ReadOnly).await?
@@ -149,7 +160,7 @@ async fn restore(
     drop(current);
     let target = service(stores, OpenMode::ReuseProbe).await?;
     let restored = restore.through(&target).run(expired, Mode::Apply).await;
-    let _ = tokio::time::timeout(USAGE_TIMEOUT, target.metering().writer().write_usage()).await;
+    write_last_usage(&target).await;
     let restored = restored.map_err(|error| {
         ErrorWithCause::new(
             "the restore is not complete; run it again to continue",
@@ -161,162 +172,10 @@ async fn restore(
 }
 
 /// Opens the store for a command that reads or writes many records.
-pub(crate) async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
-    let clock = Clock::system();
-    let (store, _) = Box::pin(stores::open(stores, mode, &clock)).await?;
-    let mut options = for_transfers(stores);
-    options.engine = options.engine.with_memory(CACHES_BYTES);
-    Ok(Service::new(
-        Arc::new(Retrying::without_timeouts(store)),
-        clock,
-        options,
-    ))
-}
-
-/// Opens a backup that exists.
-pub(crate) async fn open(config: &BackupConfig, clock: &Clock) -> Result<Backup, BoxError> {
-    let (store, _) = connect(config, clock).await?;
-    let first = ListQuery {
-        prefix: GENERATIONS.to_owned(),
-        start_after: None,
-        limit: 1,
-    };
-    if store.list(first).await?.is_empty() {
-        return Err(format!("there is no backup at `{}`", config.url).into());
-    }
-    Ok(Backup::new(store).with_progress())
-}
-
-/// Opens a backup after checking that its location is safe. This only reads: before writing, call [`Backup::probed`].
-async fn open_to_save(
-    config: &BackupConfig,
-    stores: &Stores,
-    clock: &Clock,
-) -> Result<Backup, BoxError> {
-    check_apart(config, stores).await?;
-    let (store, region) = connect(config, clock).await?;
-    Box::pin(setup::check_kept(
-        &config.url,
-        config.profile.as_deref(),
-        region,
-        &[GENERATIONS, OBJECTS],
-    ))
-    .await?;
-    let backup = Backup::new(store).with_progress();
-    let url = stores.main.without_links();
-    if !matches!(config.action, Action::Save { has_moved, .. } if has_moved) {
-        check_not_a_copy(&backup, &url).await?;
-    }
-    Ok(backup.with_source_url(url.to_string()))
-}
-
-/// The id of the backed-up store and the URL at which it was, if `store` is a copy of it or has moved. Both have the same id.
-pub(crate) async fn other_location(
-    backup: &Backup,
-    store: &StoreUrl,
-) -> Result<Option<(String, StoreUrl)>, BoxError> {
-    let Some((id, url)) = backup.last_source().await? else {
-        return Ok(None);
-    };
-    let url: StoreUrl = url.parse()?;
-    if url == *store
-        || store::RealLocation::of(&url, None).await == store::RealLocation::of(store, None).await
-    {
-        return Ok(None);
-    }
-    // A store with another id is not a copy. The backup run or the repair itself refuses it.
-    Ok(stores::is_at(store, &id).await?.then_some((id, url)))
-}
-
-/// Fails if `store` is a copy of the backed-up store, which still exists at another URL. A copy has the same id, and
-/// its backups would cause the original's generations to be pruned.
-async fn check_not_a_copy(backup: &Backup, store: &StoreUrl) -> Result<(), BoxError> {
-    let Some((id, url)) = other_location(backup, store).await? else {
-        return Ok(());
-    };
-    let advice = "use another folder or prefix for the backup of a copy. If the store has moved, run `leat backup --moved` once";
-    match stores::is_at(&url, &id).await {
-        Ok(false) => Ok(()),
-        Ok(true) => Err(format!(
-            "this is the backup of the store `{url}`, which still exists: {advice}"
-        )
-        .into()),
-        Err(error) => {
-            let why =
-                format!("this is the backup of the store `{url}`, which may still exist: {advice}");
-            Err(ErrorWithCause::new(why, error).into())
-        }
-    }
-}
-
-/// Fails if the backup lies in the store or the express store, or one of them in the backup. They would share their fate.
-async fn check_apart(config: &BackupConfig, stores: &Stores) -> Result<(), BoxError> {
-    let Some(backup) = store::RealLocation::of(&config.url, config.profile.as_deref()).await else {
-        return Ok(());
-    };
-    for (name, url) in [
-        ("store", Some(&stores.main)),
-        ("express store", stores.separate_express()),
-    ] {
-        let Some(url) = url else { continue };
-        let Some(location) = store::RealLocation::of(url, None).await else {
-            continue;
-        };
-        let relation = if backup.is_within(&location) {
-            "is within"
-        } else if location.is_within(&backup) {
-            "contains"
-        } else {
-            continue;
-        };
-        let advice = match config.action {
-            Action::Restore(_) => "restore into another place, or move the backup",
-            _ => "choose another place for the backup",
-        };
-        let problem = format!("the backup `{}` {relation} the {name} `{url}`", config.url);
-        return Err(format!("{problem}, so one accident could remove both: {advice}").into());
-    }
-    Ok(())
-}
-
-/// Connects to a backup, and returns the region of its bucket. The configured region is usually that of the store, so a
-/// bucket that names another one is used there.
-async fn connect(
-    BackupConfig { url, profile, .. }: &BackupConfig,
-    clock: &Clock,
-) -> Result<(Arc<dyn Store>, Option<String>), BoxError> {
-    let mut options = match url.bucket() {
-        Some(_) => {
-            store::check_profile(profile.as_deref()).await?;
-            S3Options::new(&store::profile_config(profile.as_deref()).await)
-        }
-        None => S3Options::default(),
-    };
-    options.clock = Some(clock.clone());
-    let client = |options: &S3Options| {
-        store::open(url, options)
-            .map(|store| Retrying::without_timeouts(Arc::new(Metered::new(store))))
-    };
-    let mut store = client(&options)?;
-    let mut record = store.get(key::STORE).await;
-    if let Err(error) = &record
-        && let Some(region) = store::actual_region(error)
-    {
-        options.region = Some(region.to_owned());
-        store = client(&options)?;
-        record = store.get(key::STORE).await;
-    }
-    let problem = format!("cannot open the backup `{url}`");
-    match record {
-        Ok(None) => Ok((Arc::new(store), options.region)),
-        Ok(Some(_)) => Err(format!("`{url}` is a store, not a backup").into()),
-        Err(error) => Err(match store::actual_region(&error) {
-            Some(region) => format!(
-                "{problem}: its bucket is in the region {region}, which {} does not serve: write the backup as \
-                 `https://ENDPOINT/BUCKET/PREFIX` with an endpoint of that region, or use --backup-profile",
-                url.endpoint(&options)
-            ).into(),
-            None => ErrorWithCause::new(problem, error).into(),
-        }),
-    }
+pub(super) async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
+    let (stores, _) = open_for_command(stores, mode).await?;
+    Ok(stores.service(Options {
+        engine: transfer_options().with_memory(CACHES_BYTES),
+        ..Options::default()
+    }))
 }

@@ -1,9 +1,16 @@
 //! What several commands share.
+//!
+//! | file | content |
+//! |---|---|
+//! | `job` | a command whose settings were checked, ready to run |
+//! | `flags`, `service_flags`, `selection` | the flags of all commands, of servers and functions, and for selecting events |
+//! | `read_only` | the variable `LEAT_READ_ONLY` |
+//! | `output`, `signals` | reports and exit codes; SIGTERM and Ctrl-C |
 
-pub(crate) mod flags;
-pub(crate) mod output;
-pub(crate) mod read_only;
-pub(crate) mod selection;
-pub(crate) mod signals;
-pub(crate) mod store_url;
-pub(crate) mod subscriptions;
+pub(super) mod flags;
+pub(super) mod job;
+pub(super) mod output;
+pub(super) mod read_only;
+pub(super) mod selection;
+pub(super) mod service_flags;
+pub(super) mod signals;

@@ -5,7 +5,6 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use crate::cli::config::UsageError;
 use crate::runtime::telemetry::{OutputFormat, output};
 
 pub(crate) fn exit_code(is_successful: bool) -> ExitCode {
@@ -45,12 +44,6 @@ impl Write for Stdout {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
-}
-
-pub(crate) fn usage(error: &UsageError) -> ExitCode {
-    // An error of stdout or stderr cannot be reported.
-    let _ = error.print();
-    ExitCode::from(error.exit_code())
 }
 
 pub(crate) fn fail(line: &str) -> ExitCode {

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use crate::types::query::{Query, QueryItem};
-use crate::types::{error::Invalid, text::parse_json};
+use crate::types::{error::Invalid, event::History, text::parse_json};
 
 #[derive(Debug, Args)]
 pub(crate) struct QueryArgs {
@@ -28,6 +28,26 @@ impl QueryArgs {
         }
         Query::from(QueryItem::new(self.types.clone(), self.tags.clone(), None))
     }
+}
+
+/// The place in a stream after which a read or an export continues.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cursor {
+    pub(crate) position: u64,
+    pub(crate) history: Option<History>,
+}
+
+pub(crate) fn parse_cursor(text: &str) -> Result<Cursor, Invalid> {
+    let mut parts = text.trim().splitn(2, ':');
+    let position = parts.next().and_then(|digits| digits.parse().ok());
+    let position = position.ok_or_else(|| {
+        Invalid(
+            "a position is a whole number from 0 on; to begin at the start, leave out --after"
+                .to_owned(),
+        )
+    })?;
+    let history = parts.next().map(str::parse).transpose()?;
+    Ok(Cursor { position, history })
 }
 
 /// Parses a type or tag that selects events. Its writer may have meant a comma as a list, which would match nothing.

@@ -16,7 +16,7 @@ use crate::cli::events::client::{Client, Patience};
 use crate::cli::events::flags::{AppendArgs, Data};
 use crate::cli::events::output::{note, print};
 use crate::cli::events::versions::newest_version;
-use crate::process::stores::BoxError;
+use crate::process::BoxError;
 use crate::runtime::text_input::read_text;
 use crate::types::date::check_due_is_no_date;
 use crate::types::event_version::VERSION;

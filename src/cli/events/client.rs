@@ -13,7 +13,7 @@ use crate::client::{
     self, Connection, GATEWAY_TIMEOUT_MIN, Redirects, Request, Response, stream_path,
     subscription_path,
 };
-use crate::process::stores::BoxError;
+use crate::process::BoxError;
 
 /// How long a request is retried after its first failure.
 const RETRY_TIME: Duration = Duration::from_secs(10);

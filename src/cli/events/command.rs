@@ -3,29 +3,40 @@
 //! Ctrl-C during an append or an erasure leaves its outcome unknown, so it ends the command with an error that says how
 //! to retry. For a follower it is a normal end, as is a pipe whose reader has gone.
 
-use std::{io, os::fd::AsFd};
+use std::{io, os::fd::AsFd, process::ExitCode};
 
 use tokio::{io::Interest, net::unix::pipe};
 
-use crate::cli::common::signals::Signals;
-use crate::cli::events::flags::{Action, EventsConfig, TimeArgs};
+use crate::cli::common::job::{Job, Outcome, mode_of};
+use crate::cli::common::{flags::LogConfig, signals::Signals};
+use crate::cli::events::flags::{Action, EventsArgs, EventsConfig, TimeArgs};
 use crate::cli::events::read::{self, Mode, ResumePoint};
 use crate::cli::events::{append::Append, client::Client, erase, states, timers};
-use crate::process::stores::BoxError;
-use crate::types::display::printable;
-use crate::types::error::describe;
+use crate::process::{BoxError, Checker};
+use crate::types::{access, display::printable, error::describe};
 
 const INTERRUPTED: &str = "the command was interrupted";
 
-pub(crate) async fn run(config: &EventsConfig) -> Result<(), BoxError> {
+pub(crate) fn job(args: EventsArgs, checker: &mut Checker<'_>) -> Job {
+    let config = args.check(checker);
+    let mode = match &config.action {
+        Action::Read { .. } | Action::Follow(_) | Action::Timers(_) => access::Mode::Read,
+        Action::Append(_) | Action::DropStates(_) => access::Mode::Write,
+        Action::Erase(args) => mode_of(args.dry_run),
+    };
+    // The command opens no store, and ignores the variables for stores and for the log.
+    Job::command(LogConfig::with_filter("leat=warn"), mode, run(config))
+}
+
+async fn run(config: EventsConfig) -> Outcome {
     let mut reached = ResumePoint::default();
-    let Err(error) = run_action(config, &mut reached).await else {
+    let Err(error) = run_action(&config, &mut reached).await else {
         reached.report();
-        return Ok(());
+        return Ok(ExitCode::SUCCESS);
     };
     match error.downcast_ref::<io::Error>() {
         // The reader has closed the pipe, as in `leat events read … | head`, which is not a failure.
-        Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
         Some(error) => Err(format!("cannot write the output: {error}").into()),
         // Escape control characters, because an error of the server can quote text that other users wrote.
         None => Err(printable(&describe(&*error)).into()),

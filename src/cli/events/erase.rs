@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::cli::events::client::{Client, Patience};
 use crate::cli::events::flags::EraseArgs;
 use crate::cli::events::output::{note, print};
-use crate::process::stores::BoxError;
+use crate::process::BoxError;
 use crate::runtime::question::confirm;
 use crate::types::{display::count, query::Query};
 

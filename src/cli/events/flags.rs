@@ -7,11 +7,9 @@
 use clap::{Args, Subcommand, value_parser};
 use serde_json::value::RawValue;
 
-use crate::cli::common::selection::QueryArgs;
-use crate::cli::config::Lookup;
-use crate::cli::transfer::flags::{Cursor, parse_cursor};
+use crate::cli::common::selection::{Cursor, QueryArgs, parse_cursor};
 use crate::client::Address;
-use crate::process::checker::Checker;
+use crate::process::Checker;
 use crate::types::date::{TimeBound, check_is_no_date_in_digits};
 use crate::types::due::DueTime;
 use crate::types::name::{BasinName, StreamName};
@@ -219,13 +217,14 @@ pub(crate) struct EventsConfig {
 }
 
 impl EventsArgs {
-    pub(crate) fn check(self, checker: &mut Checker<'_>, lookup: Lookup<'_>) -> EventsConfig {
+    pub(crate) fn check(self, checker: &mut Checker<'_>) -> EventsConfig {
         let url = Address::parse(&self.url);
         if url.is_none() {
             checker.problem(format!("--url (LEAT_URL) must be {}", Address::FORM));
         }
         // The token has no flag, because other users of the machine can see the command line.
-        let token = lookup("LEAT_TOKEN").unwrap_or_default().trim().to_owned();
+        let token = checker.variable("LEAT_TOKEN").unwrap_or_default();
+        let token = token.trim().to_owned();
         if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             checker.problem("LEAT_TOKEN must consist of visible ASCII characters, without spaces");
         }

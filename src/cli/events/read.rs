@@ -13,7 +13,7 @@ use crate::cli::events::client::{Client, Failure, Patience};
 use crate::cli::events::flags::{After, ReadArgs, TimeArgs};
 use crate::cli::events::output::{note, print_events};
 use crate::client::{WaitLimit, parameter, place_query};
-use crate::process::stores::BoxError;
+use crate::process::BoxError;
 use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 
 use crate::cli::events::client::Client;
 use crate::cli::events::output::note;
-use crate::process::stores::BoxError;
+use crate::process::BoxError;
 
 pub(crate) async fn drop_all(client: &Client<'_>) -> Result<(), BoxError> {
     match client.delete("state").await {

@@ -12,7 +12,7 @@ use crate::cli::events::client::{Client, Patience};
 use crate::cli::events::flags::TimersArgs;
 use crate::cli::events::output::{note, print_events};
 use crate::client::parameter;
-use crate::process::stores::BoxError;
+use crate::process::BoxError;
 
 #[derive(Deserialize)]
 struct TimerPage {

@@ -26,7 +26,7 @@ use crate::cli::inspect::erasure_list::ErasureListReport;
 use crate::cli::inspect::erasures::ErasuresReport;
 use crate::cli::inspect::show::{IndexReport, Settings};
 use crate::engine::{self, Engine, JournalSummary};
-use crate::process::stores::TRANSFER_WRITE_TIMEOUT;
+use crate::process::command::transfer_options;
 use crate::runtime::progress::Progress;
 use crate::service::walk::{self, CatalogItem, Container, Names};
 use crate::storage;
@@ -117,12 +117,8 @@ impl Inspector {
 
     /// Like [`Inspector::new`], with the clock that decides which records have expired.
     pub(crate) fn with_clock(store: Arc<dyn Store>, record: StoreRecord, clock: Clock) -> Self {
-        // This timeout also limits the loads of manifests, of which hundreds may share a slow line.
-        let options = engine::Options {
-            write_timeout: TRANSFER_WRITE_TIMEOUT,
-            ..engine::Options::default()
-        };
-        let engine = Engine::new(store.clone(), clock, options);
+        // The long timeout also limits the loads of manifests, of which hundreds may share a slow line.
+        let engine = Engine::new(store.clone(), clock, transfer_options());
         Self {
             store,
             record,

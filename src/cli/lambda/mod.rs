@@ -2,39 +2,40 @@
 //!
 //! A function has no listener and no banner, because it fetches its invocations from AWS Lambda.
 
-pub(crate) mod web;
-pub(crate) mod web_flags;
+pub(super) mod flags;
+pub(super) mod web;
 
 use std::{process::ExitCode, sync::Arc};
 
-use crate::api::{self, ApiOptions, Loopback};
-use crate::cli::common::store_url;
-use crate::cli::common::subscriptions::SubscriptionConfig;
-use crate::cli::config::{LambdaConfig, ServiceConfig, Stores};
-use crate::lambda;
-use crate::library::{Leat, Process};
-use crate::process::root_token;
-use crate::process::stores::{BoxError, open};
-use crate::runtime::{priority::Priority, telemetry::traces::Traces};
-use crate::service::subscriptions::DeliveryRole;
-use crate::types::time::Clock;
+use futures::FutureExt;
 
-pub(crate) async fn run(
-    config: LambdaConfig,
-    stores: &Stores,
-    subscriptions: SubscriptionConfig,
-    traces: Option<Traces>,
-) -> Result<ExitCode, BoxError> {
+use crate::api::{self, ApiOptions, Loopback};
+use crate::cli::common::job::{Job, Outcome};
+use crate::cli::lambda::flags::{FunctionConfig, LambdaArgs, LambdaConfig};
+use crate::lambda;
+use crate::process::{BoxError, Checker, Process, ProcessKind, root_token, stores};
+use crate::runtime::{priority::Priority, telemetry::traces::Traces};
+use crate::service::subscriptions::{DeliveryOptions, DeliveryRole, record_store_url};
+use crate::types::{access::Mode, time::Clock};
+
+pub(super) fn job(args: LambdaArgs, checker: &mut Checker<'_>) -> Job {
+    let (config, log) = args.check(checker);
+    Job::service(log, Mode::Write, |traces| run(config, traces))
+}
+
+async fn run(config: LambdaConfig, traces: Option<Traces>) -> Outcome {
     let metrics = lambda::EmbeddedMetrics::start(config.name)?;
-    let start = start_function(config.service, stores, &subscriptions, Process::Function);
-    let (leat, options) = Box::pin(start).await?;
-    let service = leat.service().clone();
+    let function = config.function;
+    let own_queue = function
+        .queue
+        .clone()
+        .filter(|_| function.is_delivery_function);
+    let (process, options) = start(ProcessKind::Function, function).boxed_local().await?;
+    let service = process.service.clone();
     let clock = options.clock.clone();
-    if subscriptions.is_delivery_function
-        && let Some(queue) = subscriptions.queue
-    {
-        let deliveries = Box::pin(lambda::run_deliveries(service, queue, clock, &metrics));
-        Priority::Background.scope(deliveries).await?;
+    if let Some(queue) = own_queue {
+        let deliveries = lambda::run_deliveries(service, queue, clock, &metrics);
+        Priority::Background.scope(deliveries.boxed_local()).await?;
         return Ok(ExitCode::SUCCESS);
     }
     let app = api::router(service.clone(), options);
@@ -53,34 +54,34 @@ pub(crate) async fn run(
 }
 
 /// Opens the store of a classic function or a Web Function, and loads the root token at the same time.
-pub(crate) async fn start_function(
-    config: ServiceConfig,
-    stores: &Stores,
-    subscriptions: &SubscriptionConfig,
-    process: Process,
-) -> Result<(Leat, ApiOptions), BoxError> {
+async fn start(
+    kind: ProcessKind,
+    config: FunctionConfig,
+) -> Result<(Process, ApiOptions), BoxError> {
     let clock = Clock::system();
-    let auth = async { root_token::load(config.auth).await.map_err(BoxError::from) };
-    let open = Box::pin(open(stores, process.open_mode(), &clock));
-    let (auth, (store, _)) = tokio::try_join!(Box::pin(auth), open)?;
-    if subscriptions.is_delivery_function {
-        store_url::record(&*store, stores).await;
-    }
-    let leat = Leat::start(store, stores, clock, config.options, process);
-    let copy_check = leat.service().subscriptions().copy_check();
-    if subscriptions.is_delivery_function {
-        copy_check.set_role(DeliveryRole::Deliverer);
-    } else if subscriptions.queue.is_none() {
-        copy_check.set_role(DeliveryRole::WithoutQueue);
-    }
-    leat.allow_receivers(&auth, subscriptions.receivers.clone(), Loopback::Never);
-    let queue = Arc::new(lambda::Queue(subscriptions.queue.clone()));
-    leat.service().subscriptions().set_delivery_queue(queue);
-    let options = ApiOptions {
-        location: config.location,
-        auth,
-        long_poll: config.long_poll,
-        ..leat.api_options()
+    let auth = async { Ok(root_token::load(config.service.auth).await?) };
+    let open = stores::open(&config.stores, kind.open_mode(), &clock);
+    let (auth, (stores, _)) = tokio::try_join!(auth.boxed(), open.boxed())?;
+    let role = if config.is_delivery_function {
+        record_store_url(&*stores.combined, &config.stores.main).await;
+        Some(DeliveryRole::Deliverer)
+    } else {
+        config.queue.is_none().then_some(DeliveryRole::WithoutQueue)
     };
-    Ok((leat, options))
+    let mut options = config.service.options;
+    options.deliveries = DeliveryOptions {
+        role,
+        queue: Some(Arc::new(lambda::Queue(config.queue))),
+        webhooks: Some(config.receivers.webhooks(&auth, Loopback::Never)),
+        allowed_queues: config.receivers.queues,
+        url_check: None,
+    };
+    let process = Process::start(kind, stores, options);
+    let options = ApiOptions {
+        location: config.service.location,
+        auth,
+        long_poll: config.service.long_poll,
+        ..process.api_options()
+    };
+    Ok((process, options))
 }

@@ -2,20 +2,63 @@
 
 use std::process::ExitCode;
 
-use crate::cli::common::output::Stdout;
-use crate::cli::config::{RecoverConfig, Stores};
-use crate::cli::recover;
-use crate::process::stores::{BoxError, StorePair, check_is_lost, open_both};
-use crate::storage::startup::{self, OpenMode};
-use crate::types::time::Clock;
+use clap::Args;
 
-pub(crate) async fn run(config: RecoverConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+use crate::cli::common::job::{Job, Outcome};
+use crate::cli::common::{flags::CommonArgs, output::Stdout, service_flags::check_delivery_queue};
+use crate::cli::recover::{self, RecoverConfig};
+use crate::process::stores::{StorePair, check_is_lost, open_both};
+use crate::process::{Checker, Stores};
+use crate::storage::startup::{self, OpenMode};
+use crate::types::{access::Mode, time::Clock};
+
+pub(crate) const EXAMPLES: &str = "\
+Stop all servers and functions first. Examples:
+  Show which streams would lose records:
+    leat recover --store s3://my-bucket/leat --express-store s3://new--x-s3/leat --dry-run
+  Restore them, after confirmation:
+    leat recover --store s3://my-bucket/leat --express-store s3://new--x-s3/leat
+
+Exit codes: 0 success, 1 the command failed or was not confirmed, 2 wrong usage.";
+
+#[derive(Debug, Args)]
+#[command(next_line_help = true)]
+pub(crate) struct RecoverArgs {
+    /// Show what would be done, but change nothing
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+pub(crate) fn job(args: RecoverArgs, checker: &mut Checker<'_>) -> Job {
+    let (stores, log) = args.common.check(checker);
+    if stores.separate_express().is_none() {
+        checker.problem(
+            "set --express-store to the new express store, or to the one that has lost data",
+        );
+    }
+    check_delivery_queue(checker);
+    let config = RecoverConfig {
+        dry_run: args.dry_run,
+        yes: args.yes,
+    };
+    // Even a dry run probes the new express store.
+    Job::command(log, Mode::Write, run(config, stores))
+}
+
+async fn run(config: RecoverConfig, stores: Stores) -> Outcome {
     let StorePair {
         store,
         main,
         express,
         ..
-    } = open_both(stores, [OpenMode::ReuseProbe; 2], &Clock::system()).await?;
+    } = open_both(&stores, [OpenMode::ReuseProbe; 2], &Clock::system()).await?;
     let express = express.transpose()?;
     if let Some(express) = &express {
         main.claim(express, &express.record)?;

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
-use crate::cli::config::RecoverConfig;
 use crate::runtime::progress::Progress;
 use crate::runtime::question::confirm;
 use crate::service::walk::{self, STREAMS_AT_ONCE};
@@ -25,6 +24,15 @@ const QUESTION: &str =
     "Newer records are lost for good after this, even if the express store comes back. Continue?";
 /// Streams that are printed.
 const PRINTED_MAX: usize = 20;
+
+/// Settings of `leat recover`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecoverConfig {
+    /// `--dry-run`: print what would be done and change nothing.
+    pub dry_run: bool,
+    /// `--yes`: do not ask.
+    pub yes: bool,
+}
 
 /// Outcome of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,46 +3,48 @@
 //! One repair can uncover further damage, so this loops until a plan is empty or makes no progress. Plans that lose
 //! data need confirmation. Once the streams are intact, the command drops the saved states in its scope, or begins a new
 //! history if asked to, because no verification can detect a rollback. Last, it compares the store with the backup.
-//! `tools/repair` has the repairs themselves.
 
-use std::{collections::BTreeSet, io::Write, sync::Arc};
+use std::{collections::BTreeSet, io::Write, process::ExitCode};
+
+use futures::FutureExt;
 
 use crate::backup::{Backup, Selection, Untrim};
-use crate::cli::backup;
-use crate::cli::common::output::Stdout;
-use crate::cli::config::Stores;
-use crate::cli::inspect;
-use crate::cli::repair::flags::RepairConfig;
-use crate::cli::repair::untrim;
-use crate::cli::repair::{Missing, Plan, Renewal, Repairer, Summary};
-use crate::process::stores::{BoxError, TRANSFER_WRITE_TIMEOUT, open, open_mode};
+use crate::cli::common::job::{Job, mode_of};
+use crate::cli::repair::flags::{RepairArgs, RepairConfig};
+use crate::cli::repair::{Missing, Plan, Renewal, Repairer, Summary, untrim};
+use crate::cli::{backup::location, common::output::Stdout, inspect};
+use crate::process::command::{open_for_command, open_mode, transfer_options};
+use crate::process::{BoxError, Checker, Stores};
 use crate::runtime::question::confirm;
 use crate::serve::raise_file_limit;
 use crate::storage::damage::damaged::SET_ASIDE;
 use crate::types::name::{ContainerName, StreamName};
-use crate::types::{display::count, error::ErrorWithCause, error::describe};
-use crate::{engine, store::Retrying, types::time::Clock};
+use crate::types::{display::count, error::ErrorWithCause, error::describe, time::Clock};
 
 /// Plans after which a repair gives up. Each can uncover damage behind what it repairs.
 const PLANS_MAX: usize = 12;
 
+pub(crate) fn job(args: RepairArgs, checker: &mut Checker<'_>) -> Job {
+    let (config, common) = args.check(checker);
+    let (stores, log) = common.check(checker);
+    let mode = mode_of(config.dry_run);
+    let run = async move { run(config, &stores).await.map(|()| ExitCode::SUCCESS) };
+    Job::command(log, mode, run)
+}
+
 /// Runs the command. It fails if the last verification has found a problem, or if a stream lacks saved records.
-pub(crate) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
+async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
     // The store and the backup can have hundreds of connections together.
     raise_file_limit();
-    let clock = Clock::system();
     if let Some(request) = config.untrim.clone() {
-        let (backup, warning) = open_backup(&config, stores, &clock).await?;
+        let (backup, warning) = open_backup(&config, stores, &Clock::system()).await?;
         let request = Untrim { backup, ..request };
         return Box::pin(untrim::run(request, &warning, &config, stores)).await;
     }
-    let (store, _) = open(stores, open_mode(config.dry_run), &clock).await?;
-    let store = Arc::new(Retrying::without_timeouts(store));
-    let options = engine::Options {
-        write_timeout: TRANSFER_WRITE_TIMEOUT,
-        ..engine::Options::default()
-    };
-    let mut repairer = Repairer::new(store, clock.clone(), options).with_progress();
+    let (checked, _) = open_for_command(stores, open_mode(config.dry_run)).await?;
+    let clock = checked.clock;
+    let mut repairer =
+        Repairer::new(checked.combined, clock.clone(), transfer_options()).with_progress();
     if config.accept_feed
         && let Some(basin) = &config.container
     {
@@ -85,9 +87,9 @@ async fn open_backup(
     let Some(from) = &config.backup else {
         return Ok((None, String::new()));
     };
-    let backup = Box::pin(backup::open(from, clock)).await?;
+    let backup = Box::pin(location::open(from, clock)).await?;
     let own_url = stores.main.without_links();
-    let other = Box::pin(backup::other_location(&backup, &own_url)).await?;
+    let other = Box::pin(location::other_location(&backup, &own_url)).await?;
     let warning = other.map(|(_, url)| {
         format!(
             "WARNING: this is the backup of `{url}`, which has the same id. If both stores were in use after one was \

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 
 use crate::cli::inspect;
-use crate::cli::repair::work::{Error, Result, Work};
+use crate::cli::repair::work::{Error, Result, Work, new_service};
 use crate::engine::{Engine, ManifestVersion};
+use crate::service::DurableError;
 use crate::service::feed::Predecessor;
 use crate::service::walk::{self, CatalogItem, Container, Names};
-use crate::service::{DurableError, Options, Service};
 use crate::storage::cas::header::{Document, State};
 use crate::storage::damage::damaged::salvage;
 use crate::storage::format::feed::checkpoint::{Checkpoint, CollectionProgress};
@@ -56,15 +56,7 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
     if !work.may_commit()? {
         return Ok(());
     }
-    let options = Options {
-        engine: work.engine.options().clone(),
-        ..Options::default()
-    };
-    let service = Service::new(
-        Arc::new(work.placement.clone()),
-        work.engine.clock().clone(),
-        options,
-    );
+    let service = new_service(work.placement, work.engine.clock(), work.engine.options());
     let failed = |error: DurableError| Error::Impossible(describe(&error));
     let rebuilt = service
         .feeds()

@@ -7,9 +7,8 @@ use clap::Args;
 
 use crate::backup::{Gaps, Untrim};
 use crate::cli::backup::flags::{Action, BackupConfig, backup_url};
-use crate::cli::common::flags::CommonArgs;
-use crate::cli::usage::Tool;
-use crate::process::checker::Checker;
+use crate::cli::common::flags::{CommonArgs, check_container, check_stream};
+use crate::process::Checker;
 use crate::runtime::telemetry::OutputFormat;
 use crate::types::name::{ContainerName, StreamName};
 
@@ -96,9 +95,9 @@ pub(crate) struct RepairConfig {
 }
 
 impl RepairArgs {
-    pub(crate) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
-        let container = checker.container(self.container.as_deref(), self.bucket);
-        let stream = checker.stream(self.stream.as_deref());
+    pub(crate) fn check(self, checker: &mut Checker<'_>) -> (RepairConfig, CommonArgs) {
+        let container = check_container(checker, self.container.as_deref(), self.bucket);
+        let stream = check_stream(checker, self.stream.as_deref());
         let untrim = match (self.untrim, &container, &stream) {
             (Some(position), Some(ContainerName::Basin(basin)), Some(stream)) => Some(Untrim {
                 basin: basin.clone(),
@@ -128,6 +127,6 @@ impl RepairArgs {
             dry_run: self.dry_run,
             yes: self.yes,
         };
-        (Tool::Repair(config), self.common)
+        (config, self.common)
     }
 }

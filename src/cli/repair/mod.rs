@@ -9,6 +9,7 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `flags`, `command`, `untrim` | the flags, the dialog with the operator, and `--untrim` |
 //! | `plan`, `effect` | what the steps do and lose, and how that is printed |
 //! | `missing` | prints what the store still lacks of its backup afterwards |
 //! | `work`, `memory` | what all steps share, and how many run at once |
@@ -52,7 +53,7 @@ mod renewal;
 mod rewrite;
 mod saved;
 mod unreferenced;
-pub(crate) mod untrim;
+mod untrim;
 mod work;
 mod writer;
 
@@ -69,11 +70,10 @@ use crate::backup::{self, Backup, Comparison, Mode, Rescue, Selection};
 use crate::cli::inspect::{self, Damage, Finding, Problem};
 use crate::cli::repair::journal::Journals;
 use crate::cli::repair::rewrite::Flaw;
-use crate::cli::repair::work::{Error, Work};
+use crate::cli::repair::work::{Error, Work, new_service};
 use crate::cli::repair::{effect::Effect, memory::Memory};
 use crate::engine::{self, Engine};
 use crate::runtime::progress::Progress;
-use crate::service::{self, Service};
 use crate::storage::placement::Placement;
 use crate::store::Store;
 use crate::types::name::{ContainerName, StreamName};
@@ -326,15 +326,7 @@ impl Repairer {
 
     /// Erases again what a repair or an earlier copy may have brought back. Returns the problem if that fails.
     pub(crate) async fn repeat_erasures(&self) -> Option<Problem> {
-        let options = service::Options {
-            engine: self.options.clone(),
-            ..service::Options::default()
-        };
-        let service = Service::new(
-            Arc::new(self.placement.clone()),
-            self.clock.clone(),
-            options,
-        );
+        let service = new_service(&self.placement, &self.clock, &self.options);
         let repeated = erasures::repeat_all(&service).await;
         service.wait_until_idle().await;
         let message = format!(

@@ -5,18 +5,19 @@
 
 use std::io::Write;
 
+use futures::FutureExt;
+
 use crate::backup::{Error, Mode, Untrim, Untrimmed};
 use crate::cli::backup::service;
 use crate::cli::common::output::Stdout;
-use crate::cli::config::Stores;
 use crate::cli::repair::flags::RepairConfig;
-use crate::process::stores::BoxError;
+use crate::process::{BoxError, Stores};
 use crate::runtime::{progress::Progress, question::confirm};
 use crate::storage::startup::OpenMode;
 use crate::types::error::ErrorWithCause;
 
 /// Runs the command. The `warning` is printed after the plan.
-pub(crate) async fn run(
+pub(super) async fn run(
     request: Untrim,
     warning: &str,
     config: &RepairConfig,

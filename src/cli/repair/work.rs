@@ -5,7 +5,7 @@
 //! before it writes in any other way. Otherwise a dry run would change the store, or a repair would lose more than the
 //! operator has accepted.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, sync::Arc};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -15,7 +15,7 @@ use crate::cli::repair::effect::{Effect, Kind, NextStep};
 use crate::cli::repair::memory::{Memory, Share};
 use crate::engine::{self, Engine, Stream, Updated};
 use crate::runtime::concurrent::each;
-use crate::service::walk::Container;
+use crate::service::{self, Service, walk::Container};
 use crate::storage;
 use crate::storage::damage::damaged;
 use crate::storage::damage::lost_container::LostContainer;
@@ -23,7 +23,7 @@ use crate::storage::damage::stream_notes::note_history;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::placement::Placement;
 use crate::store::{self, Object, Store};
-use crate::types::{event::History, name::ContainerName};
+use crate::types::{event::History, name::ContainerName, time::Clock};
 
 /// The action of each step after which a position may name another record.
 const NEW_HISTORY: &str =
@@ -286,4 +286,17 @@ impl<'a> Work<'a> {
         self.does("correct one flipped bit");
         self.overwrite(key, original, Some(damaged)).await
     }
+}
+
+/// A service with empty caches. It needs no URL, because a repair neither delivers events nor confirms an erasure.
+pub(super) fn new_service(
+    placement: &Placement,
+    clock: &Clock,
+    engine: &engine::Options,
+) -> Service {
+    let options = service::Options {
+        engine: engine.clone(),
+        ..service::Options::default()
+    };
+    Service::new(Arc::new(placement.clone()), clock.clone(), options)
 }

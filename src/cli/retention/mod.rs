@@ -5,12 +5,12 @@
 //! again completes it.
 
 pub(crate) mod command;
-pub(crate) mod flags;
 
 use std::{error::Error, fmt};
 
 use futures::TryStreamExt;
 
+use crate::process::BoxError;
 use crate::runtime::progress::Progress;
 use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
 use crate::service::{Denial, DurableResult, Service, ServiceError, ServiceResult};
@@ -23,8 +23,6 @@ use crate::types::{
     feed::{FeedConfig, FeedState},
     name::BasinName,
 };
-
-type BoxError = Box<dyn Error + Send + Sync>;
 
 /// What a new retention changes. Its numbers of streams include the feed.
 pub(crate) struct Plan<'a> {

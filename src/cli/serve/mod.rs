@@ -4,24 +4,27 @@
 //! background work, and then hands its deliveries and its journal over. A second signal or a crash skips those steps,
 //! which loses no acknowledged record but can duplicate deliveries.
 
+pub(super) mod flags;
+
 use std::{net::SocketAddr, process::ExitCode, time::Duration};
 
+use futures::FutureExt;
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 
 use crate::api::{
     self, Allowed, ApiOptions, Auth, BrowserAccess, Forwarder, HintClient, Loopback, TrustedProxy,
 };
-use crate::cli::common::output::fail;
-use crate::cli::common::signals::Signals;
-use crate::cli::common::store_url;
-use crate::cli::config::{ServeConfig, Stores};
-use crate::library::{Leat, Process};
+use crate::cli::common::job::{Job, Outcome};
+use crate::cli::common::{output::fail, signals::Signals};
+use crate::cli::serve::flags::{ServeArgs, ServeConfig};
 use crate::process::root_token::{self, AuthConfig};
-use crate::process::stores::{self, BoxError, open};
+use crate::process::stores::{self, ExpressStore};
+use crate::process::{BoxError, Checker, Process, ProcessKind, Stores};
 use crate::runtime::telemetry::{self, exporter, output, traces::Traces};
 use crate::serve::{self, Certificate, Ended, Shutdown};
 use crate::service::feed::recheck_obstacles;
+use crate::service::subscriptions::{DeliveryOptions, DeliveryRole, record_store_url};
 use crate::types::access::Mode;
 use crate::types::display::count;
 use crate::types::time::{Clock, Deadline};
@@ -29,17 +32,20 @@ use crate::types::time::{Clock, Deadline};
 /// How often the metrics recorder moves its samples into histogram buckets.
 const METRICS_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(crate) async fn run(
-    config: ServeConfig,
-    process: Process,
-    stores: &Stores,
-    receivers: Vec<String>,
-    traces: Option<Traces>,
-) -> Result<ExitCode, BoxError> {
+pub(super) fn job(args: ServeArgs, checker: &mut Checker<'_>) -> Job {
+    let (config, log) = args.check(checker);
+    Job::service(log, config.kind.mode(), |traces| run(config, traces))
+}
+
+async fn run(config: ServeConfig, traces: Option<Traces>) -> Outcome {
+    let kind = config.kind;
+    let urls = &config.stores;
     let mut limits = serve::Limits::of_process();
-    let metrics = telemetry::start_metrics(process.mode())?;
-    let may_write = process.mode() == Mode::Write;
-    if may_write && config.sweep_interval.is_none() {
+    let metrics = telemetry::start_metrics(kind.mode())?;
+    let may_write = kind.mode() == Mode::Write;
+    if let ProcessKind::Server { sweep_interval } = kind
+        && sweep_interval.is_none()
+    {
         exporter::note_sweeps_are_off();
     }
     let signals = Signals::for_server()?;
@@ -53,19 +59,19 @@ pub(crate) async fn run(
             .map(|files| Certificate::load(files.cert, files.key, clock.clone()));
         let certificate = certificate.transpose()?;
         if !may_write {
-            stores::check_need_no_recovery(stores)?;
+            stores::check_need_no_recovery(urls)?;
         }
-        let (store, opened) = open(stores, process.open_mode(), &clock).await?;
+        let (stores, opened) = stores::open(urls, kind.open_mode(), &clock).await?;
         if may_write {
-            store_url::record(&*store, stores).await;
+            record_store_url(&*stores.combined, &urls.main).await;
         }
         let listener = serve::listen(&config.listen).await?;
-        Ok::<_, BoxError>((auth, certificate, store, opened, listener))
+        Ok::<_, BoxError>((auth, certificate, stores, opened, listener))
     };
-    let Some(started) = signals.during_start(Box::pin(start)).await else {
+    let Some(started) = signals.during_start(start.boxed_local()).await else {
         return Ok(ExitCode::SUCCESS);
     };
-    let (auth, certificate, store, opened, listener) = started?;
+    let (auth, certificate, stores, opened, listener) = started?;
     let tls = certificate
         .as_ref()
         .map(Certificate::acceptor)
@@ -73,21 +79,26 @@ pub(crate) async fn run(
     let own_address = listener.local_addr()?;
     let mut options = config.service.options;
     if let Some(journal) = &mut options.engine.journal
-        && stores.main.bucket().is_some()
+        && urls.main.bucket().is_some()
     {
         journal.address = journal
             .address
             .take()
             .or_else(|| address_for_others(own_address, tls.is_some()));
     }
-    let leat = Leat::start(store, stores, clock, options, process);
-    let loopback = if matches!(auth, Auth::Open) && own_address.ip().is_loopback() {
-        Loopback::Allowed
-    } else {
-        Loopback::IfNamed
+    let loopback = match auth {
+        _ if !may_write => Loopback::Never,
+        Auth::Open if own_address.ip().is_loopback() => Loopback::Allowed,
+        _ => Loopback::IfNamed,
     };
-    leat.allow_receivers(&auth, receivers, loopback);
-    let service = leat.service();
+    options.deliveries = DeliveryOptions {
+        role: may_write.then_some(DeliveryRole::Deliverer),
+        webhooks: Some(config.receivers.webhooks(&auth, loopback)),
+        allowed_queues: config.receivers.queues,
+        ..DeliveryOptions::default()
+    };
+    let process = Process::start(kind, stores, options);
+    let service = &process.service;
     let engine = service.engine().options();
     let address = engine
         .journal
@@ -98,12 +109,14 @@ pub(crate) async fn run(
     let forwarder =
         address.map(|address| Forwarder::new(address, store_id, &auth, engine.write_timeout));
     let forwarder = forwarder.transpose()?;
-    let others = forwarder
-        .clone()
-        .map(|forwarder| tokio::spawn(forwarder.find_others(service.clone())));
-    let hints_task = may_write.then(|| tokio::spawn(hints.run(service.clone())));
-    let obstacles_task =
-        may_write.then(|| tokio::spawn(recheck_obstacles(service.feeds().clone())));
+    let mut serving_tasks = JoinSet::new();
+    if let Some(forwarder) = forwarder.clone() {
+        serving_tasks.spawn(forwarder.find_others(service.clone()));
+    }
+    if may_write {
+        serving_tasks.spawn(hints.run(service.clone()));
+        serving_tasks.spawn(recheck_obstacles(service.feeds().clone()));
+    }
     let scheme = if tls.is_some() { "https" } else { "http" };
     let options = ApiOptions {
         metrics: Some(metrics.clone()),
@@ -113,40 +126,42 @@ pub(crate) async fn run(
         scheme,
         long_poll: config.service.long_poll,
         forwarder,
-        ..leat.api_options()
+        ..process.api_options()
     };
     let mut app = api::router(service.clone(), options);
     if trusts_proxies {
         app = TrustedProxy::mark_requests(app);
     }
     let url = format!("{scheme}://{own_address}");
-    let data = stores::describe(stores, opened.is_new());
+    let data = describe(urls, opened.is_new());
     // The warnings of the start belong before the banner.
     output::flush().await;
-    output::print(&serve::banner(process.mode(), &url, &data, &auth, &token));
+    output::print(&serve::banner(kind.mode(), &url, &data, &auth, &token));
 
-    let metrics_task = tokio::spawn(maintain_metrics(metrics));
-    let certificate_task = certificate.map(|certificate| tokio::spawn(certificate.maintain()));
-    let token_task = tokio::spawn(root_token::maintain(auth));
+    // Unlike the serving tasks, these go on during the shutdown.
+    let mut upkeep = JoinSet::new();
+    upkeep.spawn(maintain_metrics(metrics));
+    upkeep.spawn(root_token::maintain(auth));
+    if let Some(certificate) = certificate {
+        upkeep.spawn(certificate.maintain());
+    }
     let shutdown = Shutdown {
         signals: signals.channel(),
-        draining: leat.draining().clone(),
+        draining: process.draining.clone(),
         drain_timeout: config.drain_timeout,
     };
     limits.memory = service.memory().clone();
     let drain_end = async {
         signals.first().await;
-        leat.limit_deliveries(config.drain_timeout);
+        process.limit_deliveries(config.drain_timeout);
         Deadline::after(config.drain_timeout)
     };
     let (mut ended, drain_end) =
         tokio::join!(serve::run(listener, app, tls, limits, shutdown), drain_end);
-    others.iter().for_each(JoinHandle::abort);
-    hints_task.iter().for_each(JoinHandle::abort);
-    obstacles_task.iter().for_each(JoinHandle::abort);
+    serving_tasks.abort_all();
     let finish = async {
-        leat.stop(config.drain_timeout).await;
-        leat.hand_over(drain_end.remaining()).await;
+        process.stop(config.drain_timeout).await;
+        process.hand_over(drain_end.remaining()).await;
         if let Some(traces) = traces {
             traces.flush().await;
         }
@@ -157,11 +172,22 @@ pub(crate) async fn run(
             () = signals.second() => ended = Ended::Interrupted(0),
         }
     }
-    [metrics_task, token_task]
-        .iter()
-        .chain(&certificate_task)
-        .for_each(JoinHandle::abort);
     Ok(report_end(ended))
+}
+
+/// Describes the stores for the startup banner. A new store is marked as such, which reveals a mistyped URL.
+fn describe(Stores { main, express }: &Stores, is_new: bool) -> String {
+    let main_url = format!("{main}{}", if is_new { " (new, empty)" } else { "" });
+    match express {
+        ExpressStore::Separate(express) => format!("{main_url}\nexpress: {express}"),
+        // Only a bucket gets this note. In a folder or in memory, an express store would gain nothing.
+        ExpressStore::Main if main.bucket().is_some() => {
+            format!(
+                "{main_url}\nexpress: streams of this class only have a shorter flush interval, because --express-store is not set"
+            )
+        }
+        ExpressStore::Main | ExpressStore::Refused => main_url,
+    }
 }
 
 fn report_end(ended: Ended) -> ExitCode {

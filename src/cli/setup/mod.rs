@@ -4,8 +4,8 @@
 //! writes. The command is idempotent, and continues after a failed step to report all problems.
 //!
 //! `bucket.rs` has the steps, `client.rs` sends their requests, `objects.rs` finds the objects of others, `plan.rs`
-//! decides what to change, and `report.rs` prints the result. `commands` runs the consistency probe, in the same way as
-//! for the other commands.
+//! decides what to change, and `report.rs` prints the result. `command.rs` has the flags, and runs the
+//! consistency probe.
 
 mod bucket;
 mod client;
@@ -18,13 +18,22 @@ mod rule;
 use std::error::Error;
 use std::io::{self, Write};
 
-use crate::cli::config::SetupConfig;
 use crate::cli::setup::client::{Client, Failure};
 use crate::cli::setup::report::{Report, SetupOutcome};
 use crate::cli::setup::{bucket::Bucket, plan::Target};
+use crate::process::Stores;
+use crate::runtime::telemetry::OutputFormat;
 use crate::storage::startup::{OpenedStore, StartupError};
 use crate::store::{BoxedError, ProbeError, S3Options, StoreUrl, UnsafeBucket, profile_config};
 use crate::types::error::describe;
+
+/// Settings of `leat setup`.
+#[derive(Debug)]
+pub(crate) struct SetupConfig {
+    pub(crate) dry_run: bool,
+    pub(crate) format: OutputFormat,
+    stores: Stores,
+}
 
 /// A run of `leat setup`.
 pub(crate) struct Setup {
@@ -37,11 +46,8 @@ pub(crate) struct Setup {
 
 impl Setup {
     /// Prepares a run that writes its report to `out`.
-    pub(crate) async fn new(
-        url: &StoreUrl,
-        config: SetupConfig,
-        out: Box<dyn Write + Send>,
-    ) -> Self {
+    async fn new(config: &SetupConfig, out: Box<dyn Write + Send>) -> Self {
+        let url = &config.stores.main;
         let target = target(url, None).await;
         let report = Report::new(out, config.format);
         Self {

@@ -1,53 +1,66 @@
 //! Connects `leat export` and `leat import` to their store, files and pipes.
 //!
-//! `tools/transfer` does the work. An incomplete export exits with 1, and leaves an earlier output file in place. An
+//! An incomplete export exits with 1, and leaves an earlier output file in place. An
 //! import prints its summary even if it fails, because the lines before the error stay stored.
 
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Read, Write};
-use std::{process::ExitCode, sync::Arc};
+use std::process::ExitCode;
 
-use crate::cli::common::output::Stdout;
-use crate::cli::common::signals::Signals;
-use crate::cli::config::Stores;
-use crate::cli::transfer::flags::{ExportConfig, ImportConfig};
+use crate::cli::common::job::{Job, Outcome};
+use crate::cli::common::{output::Stdout, signals::Signals};
+use crate::cli::transfer::flags::{ExportArgs, ExportConfig, ImportArgs, ImportConfig};
 use crate::cli::transfer::{export::Export, import, output::Output};
-use crate::library::USAGE_TIMEOUT;
-use crate::process::stores::{BoxError, for_transfers, open};
+use crate::process::command::{open_for_command, transfer_options};
+use crate::process::{BoxError, Checker, Stores, write_last_usage};
 use crate::runtime::progress::Progress;
-use crate::service::Service;
+use crate::service::{Options, Service};
 use crate::storage::startup::OpenMode;
-use crate::store::Retrying;
-use crate::types::time::Clock;
+use crate::types::access::Mode;
 
 /// Size of each cache. It only has to hold what is read ahead.
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;
 
-/// A service for a command that goes through many streams.
-pub(crate) async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
-    let clock = Clock::system();
-    let (store, opened) = Box::pin(open(stores, mode, &clock)).await?;
-    if opened.is_new() {
-        writeln!(Stdout, "Created a store at `{}`.", stores.main)?;
-    }
-    let mut options = for_transfers(stores);
-    options.engine.streams_bytes_max = CACHE_BYTES;
-    options.engine.cache_bytes_max = CACHE_BYTES;
-    Ok(Service::new(
-        Arc::new(Retrying::without_timeouts(store)),
-        clock,
-        options,
-    ))
+pub(crate) fn export_job(args: ExportArgs, checker: &mut Checker<'_>) -> Job {
+    let (config, common) = args.check(checker);
+    let (stores, log) = common.check(checker);
+    // Following a feed collects its changes, which needs write access.
+    let mode = if config.follow {
+        Mode::Write
+    } else {
+        Mode::Read
+    };
+    Job::command(log, mode, export(config, stores))
 }
 
-pub(crate) async fn export(config: ExportConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
-    // Following a feed collects its changes, which needs write access.
+pub(crate) fn import_job(args: ImportArgs, checker: &mut Checker<'_>) -> Job {
+    let (config, common) = args.check(checker);
+    let (stores, log) = common.check(checker);
+    Job::command(log, Mode::Write, import(config, stores))
+}
+
+/// A service for a command that goes through many streams.
+pub(crate) async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
+    let (stores, opened) = open_for_command(stores, mode).await?;
+    if opened.is_new() {
+        writeln!(Stdout, "Created a store at `{}`.", stores.urls.main)?;
+    }
+    let mut engine = transfer_options();
+    engine.streams_bytes_max = CACHE_BYTES;
+    engine.cache_bytes_max = CACHE_BYTES;
+    Ok(stores.service(Options {
+        engine,
+        ..Options::default()
+    }))
+}
+
+async fn export(config: ExportConfig, stores: Stores) -> Outcome {
     let mode = if config.follow {
         OpenMode::Existing
     } else {
         OpenMode::ReadOnly
     };
-    let service = service(stores, mode).await?;
+    let service = service(&stores, mode).await?;
     let export = Export::open(&service, &config).await?;
     let cannot_write = |error: &io::Error| match &config.output {
         Some(path) => format!("cannot write `{}`: {error}", path.display()),
@@ -108,7 +121,7 @@ pub(crate) async fn export(config: ExportConfig, stores: &Stores) -> Result<Exit
     Ok(ExitCode::FAILURE)
 }
 
-pub(crate) async fn import(config: ImportConfig, stores: &Stores) -> Result<(), BoxError> {
+async fn import(config: ImportConfig, stores: Stores) -> Outcome {
     let mut reader: Box<dyn Read> = match &config.input {
         Some(path) => {
             let file = File::open(path)
@@ -120,10 +133,10 @@ pub(crate) async fn import(config: ImportConfig, stores: &Stores) -> Result<(), 
         }
         None => Box::new(io::stdin().lock()),
     };
-    let service = service(stores, OpenMode::ReuseProbe).await?;
+    let service = service(&stores, OpenMode::ReuseProbe).await?;
     let progress = Progress::show("Importing", "records");
     let (summary, outcome) = import::run(&service, &config, &mut reader, progress).await;
     write!(Stdout, "{summary}")?;
-    let _ = tokio::time::timeout(USAGE_TIMEOUT, service.metering().writer().write_usage()).await;
-    outcome
+    write_last_usage(&service).await;
+    outcome.map(|()| ExitCode::SUCCESS)
 }

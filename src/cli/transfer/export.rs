@@ -12,8 +12,9 @@ use std::{io::Write, sync::Arc};
 
 use futures::{TryStreamExt, future::ready};
 
+use crate::cli::common::selection::Cursor;
 use crate::cli::inspect;
-use crate::cli::transfer::flags::{Cursor, ExportConfig};
+use crate::cli::transfer::flags::ExportConfig;
 use crate::cli::transfer::lines::{Failure, Lines, Summary, removed};
 use crate::cli::transfer::{BoxError, sorter::Sorter};
 use crate::engine::ManifestVersion;

@@ -9,12 +9,10 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 
-use crate::cli::common::flags::CommonArgs;
-use crate::cli::common::selection::QueryArgs;
-use crate::cli::usage::Tool;
-use crate::process::checker::Checker;
+use crate::cli::common::flags::{CommonArgs, check_container, check_stream};
+use crate::cli::common::selection::{Cursor, QueryArgs, parse_cursor};
+use crate::process::Checker;
 use crate::runtime::text_input::read_text;
-use crate::types::event::History;
 use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
 use crate::types::query::Query;
 use crate::types::{encryption::EncryptionKey, error::Invalid};
@@ -147,13 +145,6 @@ enum TimeUnit {
     Ns = 1,
 }
 
-/// The place in a stream after which an export continues.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Cursor {
-    pub(crate) position: u64,
-    pub(crate) history: Option<History>,
-}
-
 /// Streams to read or write.
 #[derive(Debug)]
 pub(crate) struct Scope {
@@ -199,10 +190,9 @@ impl ScopeArgs {
     fn check(self, checker: &mut Checker<'_>) -> Scope {
         let any = || ContainerName::try_from("any-basin").expect("the name is valid");
         Scope {
-            container: checker
-                .container(Some(&self.container), self.bucket)
+            container: check_container(checker, Some(&self.container), self.bucket)
                 .unwrap_or_else(any),
-            stream: checker.stream(self.stream.as_deref()),
+            stream: check_stream(checker, self.stream.as_deref()),
             // The error does not repeat the value, which may be the key itself.
             key: self.key_file.and_then(|path| {
                 read_key(&path)
@@ -214,7 +204,7 @@ impl ScopeArgs {
 }
 
 impl ExportArgs {
-    pub(crate) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
+    pub(crate) fn check(self, checker: &mut Checker<'_>) -> (ExportConfig, CommonArgs) {
         let prefix = self.prefix.and_then(|text| {
             StreamNamePart::parse(&text, "--prefix")
                 .map_err(|Invalid(why)| checker.problem(why))
@@ -250,12 +240,12 @@ impl ExportArgs {
             is_ordered: self.ordered,
             output: file(self.output),
         };
-        (Tool::Export(config), self.common)
+        (config, self.common)
     }
 }
 
 impl ImportArgs {
-    pub(crate) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
+    pub(crate) fn check(self, checker: &mut Checker<'_>) -> (ImportConfig, CommonArgs) {
         let scope = self.scope.check(checker);
         let input = file(self.input);
         if let Some(name) = scope
@@ -276,21 +266,8 @@ impl ImportArgs {
             adjusts_times: self.adjust_times,
             is_unordered: self.unordered,
         };
-        (Tool::Import(config), self.common)
+        (config, self.common)
     }
-}
-
-pub(crate) fn parse_cursor(text: &str) -> Result<Cursor, Invalid> {
-    let mut parts = text.trim().splitn(2, ':');
-    let position = parts.next().and_then(|digits| digits.parse().ok());
-    let position = position.ok_or_else(|| {
-        Invalid(
-            "a position is a whole number from 0 on; to begin at the start, leave out --after"
-                .to_owned(),
-        )
-    })?;
-    let history = parts.next().map(str::parse).transpose()?;
-    Ok(Cursor { position, history })
 }
 
 fn file(path: PathBuf) -> Option<PathBuf> {

@@ -29,8 +29,9 @@ mod timeline;
 mod value;
 mod versions;
 
-use std::{error::Error, fmt::Display};
+use std::fmt::Display;
 
+use crate::process::BoxError;
 use crate::service::ServiceError;
 use crate::types::display::printable;
 use crate::types::error::{Invalid, describe};
@@ -55,5 +56,3 @@ struct Failure(u64, String);
 fn at_line(number: u64, why: impl Display) -> Invalid {
     Invalid(printable(&format!("line {number}: {why}")))
 }
-
-type BoxError = Box<dyn Error + Send + Sync>;

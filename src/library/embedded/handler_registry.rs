@@ -7,7 +7,8 @@ use std::time::Duration;
 use leat_events::library::{gate::Gate, subscription::SubscriptionId};
 use parking_lot::Mutex;
 
-use crate::library::{Leat, Process};
+use crate::library::Leat;
+use crate::process::ProcessKind;
 use crate::types::query::Query;
 
 /// Time that a program has after `subscribe` to start its handler or to make its router.
@@ -86,7 +87,7 @@ impl Leat {
     /// Warns once unless this program soon delivers a subscription that it has set up. That is no error, because another
     /// process may deliver it.
     pub(super) fn expect_delivery(&self, id: SubscriptionId, destination: Destination) {
-        if !matches!(self.process(), Process::Server { .. }) {
+        if !matches!(self.kind(), ProcessKind::Server { .. }) {
             return;
         }
         let former = self

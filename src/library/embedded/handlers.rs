@@ -13,8 +13,9 @@ use leat_events::Error;
 use leat_events::library::{backend::DirectHandler, gate::Pass, subscription::Subscriber};
 use leat_events::library::{closed, event_error::EventResult};
 
+use crate::library::Leat;
 use crate::library::embedded::{HandlerRegistry, StoredSubscription};
-use crate::library::{Leat, Process};
+use crate::process::ProcessKind;
 use crate::service::subscriptions::{Answer, LocalHandler, Reactions, run_handler};
 use crate::types::{name::BasinName, query::Query, subscription::SubscriptionName};
 
@@ -93,7 +94,7 @@ pub(super) async fn start(
     };
     let pass = leat.handlers().started_gate.enter().ok_or_else(closed)?;
     register(leat.handlers(), &target.basin, &names)?;
-    if leat.process() == Process::Test {
+    if leat.kind() == ProcessKind::Test {
         return Ok(());
     }
     let local = LocalHandler {

@@ -35,7 +35,8 @@ pub(super) use records::ServiceRecords;
 pub(super) use subscriptions::StoredSubscription;
 
 use crate::client::set_up_feed;
-use crate::library::{Leat, Process, embedded::setup::Setup};
+use crate::library::{Leat, embedded::setup::Setup};
+use crate::process::ProcessKind;
 use crate::runtime::priority::Priority;
 use crate::service::{Service, s2::StreamRef};
 use crate::types::erasure::{Erase, Erased};
@@ -104,14 +105,14 @@ impl Backend for Embedded {
     }
 
     async fn announce_appends(&self, target: &StreamRef) {
-        if self.0.process() == Process::Test {
+        if self.0.kind() == ProcessKind::Test {
             collect_feed(self.0.service(), target).boxed().await;
         }
         self.0.announce_appends().await;
     }
 
     async fn prepare_for_freeze(&self, deadline: Deadline) {
-        if self.0.process() == Process::Function {
+        if self.0.kind() == ProcessKind::Function {
             let _ = tokio::time::timeout(deadline.remaining(), self.0.wait_until_idle()).await;
         }
     }

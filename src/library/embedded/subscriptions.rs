@@ -10,8 +10,9 @@ use leat_events::library::{event_error::EventResult, invalid};
 use leat_events::{Error, reactions::SubscriptionStatus};
 
 use crate::api;
+use crate::library::Leat;
 use crate::library::embedded::handler_registry::Destination;
-use crate::library::{Leat, Process};
+use crate::process::ProcessKind;
 use crate::service::subscriptions::{
     self, Change, Settings, Status, Subscription as Document, Tuning,
 };
@@ -39,7 +40,7 @@ impl<'a> StoredSubscription<'a> {
     pub(super) async fn store(&self, mut wanted: Subscription) -> EventResult<()> {
         use subscriptions::Error::{NotFound, Taken};
         // A test clock passes all deliveries to its handler as webhooks.
-        if self.leat.process() == Process::Test
+        if self.leat.kind() == ProcessKind::Test
             && let Some(queue) = wanted.options.queue.take()
         {
             wanted.options.url = Some(queue);
@@ -105,7 +106,7 @@ impl<'a> StoredSubscription<'a> {
 
     /// The URL that this process stores for [`Subscription::to_handler`].
     fn handler_url(&self) -> &'static str {
-        if self.leat.process() == Process::Test {
+        if self.leat.kind() == ProcessKind::Test {
             TEST_HANDLER_URL
         } else {
             HANDLER_URL

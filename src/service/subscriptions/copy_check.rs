@@ -5,20 +5,21 @@
 //! `meta/place`, and no process delivers while that names another bucket, prefix or folder. An operator confirms a
 //! move by deleting the object.
 //!
-//! Folders are compared by their canonical paths. Endpoints do not count, because one store can have several of them. A
-//! process that has passed the check never repeats it.
+//! Folders are compared by their canonical paths. Another endpoint only causes a warning, because one store can have
+//! several of them. A process that has passed the check never repeats it.
 //!
 //! The object also shows a function without a delivery queue that some other process has been set up to deliver.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
+use crate::service::subscriptions::ProcessState;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::storage::format::subscription::Settings;
+use crate::storage::format::subscription::{ENTRIES, Settings};
 use crate::storage::key::STORE_URL;
-use crate::store::{self, Store, StoreUrl};
+use crate::store::{self, ListQuery, Store, StoreUrl};
+use crate::types::error::describe;
 
 /// The remedy for a function without a delivery queue.
 pub(super) const DELIVERER_ADVICE: &str =
@@ -27,67 +28,73 @@ pub(super) const DELIVERER_ADVICE: &str =
 /// What a process has to do with the recorded URL, apart from checking it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DeliveryRole {
-    /// A server, a program that delivers, or a delivery function, which records the URL if it is missing.
+    /// A long-running process or a delivery function. Once it can send webhooks, it records the URL if that is missing.
     Deliverer,
     /// A function without a delivery queue, which accepts new subscriptions only if a URL is recorded.
     WithoutQueue,
 }
 
-/// What a process knows about the URL of its store.
-#[derive(Debug, Default)]
-pub(super) struct CopyCheckState {
-    /// The URL at which this process uses the store. Without it, nothing is checked.
-    url: OnceLock<StoreUrl>,
-    role: OnceLock<DeliveryRole>,
-    has_passed: AtomicBool,
+/// What the recorded URL names, compared with the URL at which a process uses the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    SameUrl,
+    /// The same folder, by a path that is not canonical.
+    SameFolder,
+    /// The same bucket and prefix at another endpoint.
+    OtherEndpoint,
+    /// Another bucket, prefix or folder.
+    OtherPlace,
+}
+
+impl Origin {
+    fn of(recorded: &str, url: &StoreUrl) -> Self {
+        let own = canonical(url);
+        if recorded == own {
+            return Self::SameUrl;
+        }
+        match recorded.parse::<StoreUrl>() {
+            Ok(recorded) if url.bucket().is_some() && recorded.bucket() == url.bucket() => {
+                Self::OtherEndpoint
+            }
+            // Releases up to 0.2.0 have recorded the path of a folder as it was given.
+            Ok(recorded) if canonical(&recorded) == own => Self::SameFolder,
+            _ => Self::OtherPlace,
+        }
+    }
 }
 
 /// Compares the URL at which a process uses its store with the recorded one.
 #[derive(Clone, Copy)]
-pub(crate) struct CopyCheck<'a> {
+pub(super) struct CopyCheck<'a> {
     pub(super) store: &'a dyn Store,
-    pub(super) state: &'a CopyCheckState,
+    pub(super) state: &'a ProcessState,
 }
 
 impl CopyCheck<'_> {
-    /// Sets the URL at which this process uses the store. Only the first call counts.
-    pub(crate) fn set_url(self, url: &StoreUrl) {
-        self.state.url.get_or_init(|| url.clone());
-    }
-
-    /// Sets the role of this process. Only the first call counts.
-    pub(crate) fn set_role(self, role: DeliveryRole) {
-        self.state.role.get_or_init(|| role);
-    }
-
     /// Fails if a subscription with these settings must not be delivered, because the store may be a copy. A handler in
     /// the process belongs to whoever has opened the copy, so it always passes.
     pub(super) async fn check(self, settings: &Settings) -> Result<()> {
-        let CopyCheckState {
-            url,
-            role,
-            has_passed,
-        } = self.state;
-        let is_needed = !settings.is_for_handler() && !has_passed.load(Ordering::Relaxed);
-        let Some(url) = url.get().filter(|_| is_needed) else {
+        let Self { store, state } = self;
+        let is_needed = !settings.is_for_handler() && !state.is_no_copy.load(Ordering::Relaxed);
+        let Some(url) = state.store_url.as_ref().filter(|_| is_needed) else {
             return Ok(());
         };
-        match load(self.store).await? {
-            Some(recorded) => check_is_no_copy(&recorded, url)?,
-            None if role.get() == Some(&DeliveryRole::Deliverer) => {
-                self.store
-                    .put(STORE_URL, Bytes::from(url_to_record(url)))
-                    .await?;
+        match load(store).await? {
+            Some(recorded) if Origin::of(&recorded, url) == Origin::OtherPlace => {
+                return Err(may_be_copy(&recorded, url));
             }
-            None => {}
+            None if state.role == Some(DeliveryRole::Deliverer) && state.webhooks.initialized() => {
+                save(store, url).await?;
+            }
+            _ => {}
         }
-        has_passed.store(true, Ordering::Relaxed);
+        state.is_no_copy.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// Whether this is a function without a delivery queue.
     pub(super) fn is_without_queue(self) -> bool {
-        self.state.role.get() == Some(&DeliveryRole::WithoutQueue)
+        self.state.role == Some(DeliveryRole::WithoutQueue)
     }
 
     /// Whether this is a function without a delivery queue, and no server or delivery function has used the store.
@@ -96,58 +103,89 @@ impl CopyCheck<'_> {
     }
 }
 
+/// Records the store's URL, or logs a warning if the store has subscriptions and may be a copy. A server or delivery
+/// function calls this before it begins to deliver. A failure does not keep it from starting.
+pub(crate) async fn record_store_url(store: &dyn Store, url: &StoreUrl) {
+    if let Err(error) = record_or_warn(store, url).await {
+        let error = describe(&error);
+        tracing::info!(error, "could not check whether this store is a copy");
+    }
+}
+
+async fn record_or_warn(store: &dyn Store, url: &StoreUrl) -> store::Result<()> {
+    let Some(recorded) = load(store).await? else {
+        return save(store, url).await;
+    };
+    let warning = match Origin::of(&recorded, url) {
+        Origin::SameUrl => return Ok(()),
+        Origin::SameFolder => return save(store, url).await,
+        Origin::OtherEndpoint => format!(
+            "this store comes from {recorded:?}, and its subscriptions call the same receivers as there. If it is a copy, \
+             stop this process, and make the copy with `leat backup` and `leat restore`, which pause them. If it was \
+             moved, delete its object `{STORE_URL}` to end this warning"
+        ),
+        Origin::OtherPlace => may_be_copy(&recorded, url).to_string(),
+    };
+    let any_subscription = ListQuery {
+        prefix: ENTRIES.to_owned(),
+        start_after: None,
+        limit: 1,
+    };
+    if store.list(any_subscription).await?.is_empty() {
+        return save(store, url).await;
+    }
+    tracing::warn!("{warning}");
+    Ok(())
+}
+
 async fn load(store: &dyn Store) -> store::Result<Option<String>> {
     let found = store.get(STORE_URL).await?;
     Ok(found.map(|found| String::from_utf8_lossy(&found.bytes).into_owned()))
 }
 
+async fn save(store: &dyn Store, url: &StoreUrl) -> store::Result<()> {
+    store.put(STORE_URL, Bytes::from(canonical(url))).await?;
+    Ok(())
+}
+
 /// The text that is recorded for a store with this URL.
-pub(crate) fn url_to_record(url: &StoreUrl) -> String {
+fn canonical(url: &StoreUrl) -> String {
     url.without_links().to_string()
 }
 
-/// Fails unless both URLs have the same bucket and prefix, or lead to the same folder.
-pub(crate) fn check_is_no_copy(recorded: &str, url: &StoreUrl) -> Result<()> {
-    let own = url_to_record(url);
-    // Releases up to 0.2.0 have recorded the path of a folder as it was given.
-    let is_same = |recorded: StoreUrl| match url.bucket() {
-        Some(bucket) => recorded.bucket() == Some(bucket),
-        None => url_to_record(&recorded) == own,
-    };
-    if recorded == own || recorded.parse().is_ok_and(is_same) {
-        return Ok(());
-    }
+fn may_be_copy(recorded: &str, url: &StoreUrl) -> Error {
     let advice_for_folders = if url.is_folder() {
         ". Servers that share a folder need the same path to it"
     } else {
         ""
     };
-    Err(Error::invalid(format!(
+    Error::invalid(format!(
         "this store comes from {recorded:?}, so it may be a copy, and delivers no subscriptions. \
          If it was moved, delete its object `{STORE_URL}`. If it is a copy, first pause its subscriptions or give them other receivers\
          {advice_for_folders}"
-    )))
+    ))
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Origin::{OtherEndpoint, OtherPlace, SameFolder, SameUrl};
     use super::*;
 
     #[test]
     fn only_the_bucket_and_the_prefix_or_the_folder_count() {
-        for (recorded, url, is_same) in [
-            ("s3://main/a", "s3://main/a/?sse=AES256", true),
-            ("http://minio:9000/main/a", "s3://main/a", true),
-            ("file:///data", "file:///mnt/data", false),
-            ("file:///data/./a/", "file:///data/b/../a", true),
-            ("s3://main/a", "s3://staging/a", false),
-            ("s3://main/a", "s3://main/a/b", false),
-            ("s3://main", "file:///data", false),
-            ("file:///data", "s3://main", false),
-            ("damaged", "s3://main", false),
+        for (recorded, url, expected) in [
+            ("s3://main/a", "s3://main/a/?sse=AES256", SameUrl),
+            ("http://minio:9000/main/a", "s3://main/a", OtherEndpoint),
+            ("file:///data", "file:///mnt/data", OtherPlace),
+            ("file:///data/./a/", "file:///data/b/../a", SameFolder),
+            ("s3://main/a", "s3://staging/a", OtherPlace),
+            ("s3://main/a", "s3://main/a/b", OtherPlace),
+            ("s3://main", "file:///data", OtherPlace),
+            ("file:///data", "s3://main", OtherPlace),
+            ("damaged", "s3://main", OtherPlace),
         ] {
-            let checked = check_is_no_copy(recorded, &url.parse().unwrap());
-            assert_eq!(checked.is_ok(), is_same, "{recorded} and {url}");
+            let origin = Origin::of(recorded, &url.parse().unwrap());
+            assert_eq!(origin, expected, "{recorded} and {url}");
         }
     }
 
@@ -157,13 +195,15 @@ mod tests {
         let url = |name| StoreUrl::of_folder(root.path().join(name)).unwrap();
         let link = root.path().join("current");
         std::os::unix::fs::symlink("original", &link).unwrap();
-        let recorded = url_to_record(&url("current"));
-        check_is_no_copy(&recorded, &url("original")).unwrap();
-        check_is_no_copy(&url("current").to_string(), &url("original")).unwrap();
+        let recorded = canonical(&url("current"));
+        assert_eq!(Origin::of(&recorded, &url("original")), SameUrl);
+        let as_given = url("current").to_string();
+        assert_eq!(Origin::of(&as_given, &url("original")), SameFolder);
 
         std::fs::remove_file(&link).unwrap();
         std::os::unix::fs::symlink("copy", &link).unwrap();
-        let error = check_is_no_copy(&recorded, &url("current")).unwrap_err();
+        assert_eq!(Origin::of(&recorded, &url("current")), OtherPlace);
+        let error = may_be_copy(&recorded, &url("current"));
         assert!(error.to_string().contains("need the same path"), "{error}");
     }
 }

@@ -59,7 +59,7 @@ mod workers;
 mod worst;
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, atomic::AtomicBool};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -70,7 +70,7 @@ use tokio::sync::{Semaphore, SetOnce};
 
 pub(crate) use crate::types::secret::PublishedKey;
 pub(crate) use change::{Change, ParkedSelection, Tuning};
-pub(crate) use copy_check::{DeliveryRole, check_is_no_copy, url_to_record};
+pub(crate) use copy_check::{DeliveryRole, record_store_url};
 pub(crate) use error::{Error, Result};
 pub(crate) use receivers::local_handler::{LocalHandler, Reactions};
 pub(crate) use receivers::payload::{listed_streams, woken_streams};
@@ -90,7 +90,7 @@ use crate::service::error::Result as ServiceResult;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
-use crate::service::subscriptions::copy_check::{CopyCheck, CopyCheckState};
+use crate::service::subscriptions::copy_check::CopyCheck;
 use crate::service::subscriptions::documents::{Documents, Listing};
 use crate::service::subscriptions::empty_streams::FollowedStreams;
 use crate::service::subscriptions::manage::Management;
@@ -105,7 +105,7 @@ use crate::service::subscriptions::worst::WorstSubscriptions;
 use crate::storage::format::basin::BasinRecord;
 pub(crate) use crate::storage::format::subscription::{Delivery, Settings, Subscription, Topic};
 use crate::storage::header_fields::feed_role::parked_name;
-use crate::store::{ETag, SharedWork};
+use crate::store::{ETag, SharedWork, StoreUrl};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::ContainerName;
 pub(crate) use crate::types::subscription::TIMEOUT_MS_MAX;
@@ -145,21 +145,37 @@ pub(crate) trait DeliveryQueue: fmt::Debug + Send + Sync {
     fn watch(&self, _topic: &Topic) {}
 }
 
+/// How a process takes part in deliveries. By default, it neither sends events nor asks another process to.
+#[derive(Clone, Debug, Default)]
+pub struct DeliveryOptions {
+    pub(crate) role: Option<DeliveryRole>,
+    /// The queue of the delivery function.
+    pub(crate) queue: Option<Arc<dyn DeliveryQueue>>,
+    /// URLs of the queues to which subscriptions may send.
+    pub(crate) allowed_queues: Vec<String>,
+    /// Signs and sends webhooks.
+    pub(crate) webhooks: Option<Arc<dyn Webhooks>>,
+    /// Checks the URLs of new subscriptions in a process that sends no webhooks.
+    pub(crate) url_check: Option<Arc<dyn Webhooks>>,
+}
+
 /// The configuration, caches and concurrency limits that all subscriptions of a process share.
 #[derive(Debug)]
 struct ProcessState {
-    webhooks: SetOnce<Arc<dyn Webhooks>>,
-    /// Checks the URLs of new subscriptions in a process that sends no webhooks.
-    url_check: OnceLock<Arc<dyn Webhooks>>,
+    role: Option<DeliveryRole>,
+    /// The queue of the delivery function, or else that of this process once it delivers.
     queue: OnceLock<Arc<dyn DeliveryQueue>>,
+    allowed_queues: Vec<String>,
+    webhooks: SetOnce<Arc<dyn Webhooks>>,
+    url_check: Option<Arc<dyn Webhooks>>,
+    /// The URL that [`CopyCheck`] compares with the recorded one, and whether the store has passed that check.
+    store_url: Option<StoreUrl>,
+    is_no_copy: AtomicBool,
     /// Time by which the calls of a server that stops must end.
     calls_end: SetOnce<Deadline>,
-    copy_check: CopyCheckState,
     followed_streams: FollowedStreams,
     signing_seed: SigningSeed,
     former_keys: FormerKeys,
-    /// URLs of the queues to which subscriptions may send.
-    allowed_queues: OnceLock<Vec<String>>,
     listings: Cache<String, Arc<Listing>>,
     /// Running listings, by the key and ETag of their announcement. All schedulers of a container need the same one.
     listing_loads: SharedWork<(String, ETag), Arc<Listing>, Error>,
@@ -182,17 +198,20 @@ struct ProcessState {
 }
 
 impl ProcessState {
-    fn new(context: &Context) -> Self {
+    fn new(context: &Context, options: DeliveryOptions, store_url: Option<StoreUrl>) -> Self {
         Self {
-            webhooks: SetOnce::new(),
-            url_check: OnceLock::new(),
-            queue: OnceLock::new(),
+            role: options.role,
+            queue: options.queue.map(OnceLock::from).unwrap_or_default(),
+            allowed_queues: options.allowed_queues,
+            webhooks: SetOnce::new_with(options.webhooks),
+            url_check: options.url_check,
+            // A read-only server may serve a replica, whose original delivers the subscriptions.
+            store_url: store_url.filter(|_| !context.engine.is_read_only()),
+            is_no_copy: AtomicBool::new(false),
             calls_end: SetOnce::new(),
-            copy_check: CopyCheckState::default(),
             followed_streams: FollowedStreams::default(),
             signing_seed: SigningSeed::new(),
             former_keys: FormerKeys::default(),
-            allowed_queues: OnceLock::new(),
             listings: Cache::new(CONTAINERS_CACHED_MAX),
             listing_loads: SharedWork::taking_earlier_success(),
             idle_scans: IdleScans::new(&context.engine.options().memory),
@@ -222,11 +241,17 @@ pub struct Subscriptions {
 }
 
 impl Subscriptions {
-    pub(crate) fn new(lifecycle: &Lifecycle, feeds: Feeds, durable: DurableStreams) -> Self {
+    pub(crate) fn new(
+        lifecycle: &Lifecycle,
+        feeds: Feeds,
+        durable: DurableStreams,
+        options: DeliveryOptions,
+        store_url: Option<StoreUrl>,
+    ) -> Self {
         let context = lifecycle.context.clone();
         let containers = lifecycle.containers.clone();
         Self {
-            shared: Arc::new(ProcessState::new(&context)),
+            shared: Arc::new(ProcessState::new(&context, options, store_url)),
             context,
             containers,
             feeds,
@@ -270,29 +295,15 @@ impl Subscriptions {
         }
     }
 
-    /// Sets how webhooks are sent. Only the first call counts, and `api::router` makes one, for public addresses.
+    /// Lets a process without [`DeliveryOptions::webhooks`] send them from now on. A program that embeds Leat names its
+    /// root token, from which the signing key is derived, only when it creates a router. Only the first call counts.
     pub fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
         let _ = self.shared.webhooks.set(webhooks);
-    }
-
-    /// Lets a process subscribe without delivering, which [`Self::set_webhooks`] would start.
-    pub(crate) fn set_url_check(&self, webhooks: Arc<dyn Webhooks>) {
-        self.shared.url_check.get_or_init(|| webhooks);
-    }
-
-    /// Sets where this process asks for deliveries. Only the first call counts.
-    pub(crate) fn set_delivery_queue(&self, queue: Arc<dyn DeliveryQueue>) {
-        self.shared.queue.get_or_init(|| queue);
     }
 
     /// Whether the appends of this process lead to a delivery to URLs and queues, by itself or by the delivery function.
     pub(crate) fn asks_for_deliveries(&self) -> bool {
         self.shared.queue.get().is_some()
-    }
-
-    /// Sets the URLs of the queues to which subscriptions may send. Only the first call counts.
-    pub(crate) fn allow_queues(&self, urls: Vec<String>) {
-        self.shared.allowed_queues.get_or_init(|| urls);
     }
 
     /// For a shutdown: shortens later requests to receivers, so that their outcomes are stored within `time`. Calling
@@ -302,10 +313,10 @@ impl Subscriptions {
         let _ = self.shared.calls_end.set(Deadline::after(for_calls));
     }
 
-    pub(crate) fn copy_check(&self) -> CopyCheck<'_> {
+    fn copy_check(&self) -> CopyCheck<'_> {
         CopyCheck {
             store: self.context.store(),
-            state: &self.shared.copy_check,
+            state: &self.shared,
         }
     }
 
@@ -374,7 +385,7 @@ impl Subscriptions {
         let Some(url) = url.filter(|url| !settings.names_handler(url)) else {
             return Ok(());
         };
-        let webhooks = match (self.webhooks(), self.shared.url_check.get()) {
+        let webhooks = match (self.webhooks(), &self.shared.url_check) {
             (Err(_), Some(url_check)) => &**url_check,
             (webhooks, _) => webhooks?,
         };

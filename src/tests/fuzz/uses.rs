@@ -9,9 +9,9 @@ use futures::FutureExt;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::backup::{Backup, Copies, Expired, Mode, Selection};
-use crate::cli::config::RecoverConfig;
 use crate::cli::inspect::{Inspector, Listing};
 use crate::cli::recover;
+use crate::cli::recover::RecoverConfig;
 use crate::cli::repair::Repairer;
 use crate::cli::transfer::export::Export;
 use crate::cli::transfer::flags::{ExportConfig, Scope};

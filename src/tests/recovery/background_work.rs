@@ -7,14 +7,13 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::api::Auth;
-use crate::cli::config::{ExpressStore, Stores};
-use crate::library::{Leat, Process};
+use crate::library::Leat;
+use crate::process::{Process, ProcessKind};
 use crate::service::Options;
 use crate::storage::format::subscription::{HANDED_OVER, SERVERS};
 use crate::store::{SimulatedBucket, list_all};
-use crate::tests::recovery::server::{BASIN, ORDERS_RECEIVER, Receiver, SERVER, Server};
+use crate::tests::recovery::server::{BASIN, ORDERS_RECEIVER, Receiver, SERVER, Server, stores_in};
 use crate::tests::simulated_time;
-use crate::types::time::Clock;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -36,9 +35,9 @@ enum Sending {
 }
 
 /// Starts a process on a store with an undelivered event, and returns what it does by itself within an hour.
-async fn work_of(process: Process, sending: Sending) -> Vec<Work> {
+async fn work_of(kind: ProcessKind, sending: Sending) -> Vec<Work> {
     let bucket = SimulatedBucket::default();
-    let writer = Server::open(&bucket, Process::Function, None, Auth::Open);
+    let writer = Server::open(&bucket, ProcessKind::Function, None, Auth::Open);
     writer.create_streams(1).await;
     let path = format!("basins/{BASIN}/subscriptions/mailer");
     let settings =
@@ -47,17 +46,12 @@ async fn work_of(process: Process, sending: Sending) -> Vec<Work> {
 
     let network = bucket.over_another_network();
     network.start_recording(None);
-    let stores = Stores {
-        main: "s3://bucket".parse().unwrap(),
-        express: ExpressStore::Main,
-    };
-    let options = Options::default();
-    let leat = Leat::start(network.store(), &stores, Clock::system(), options, process);
     let receiver = Arc::<Receiver>::default();
+    let mut options = Options::default();
     if sending == Sending::Webhooks {
-        let subscriptions = leat.service().subscriptions();
-        subscriptions.set_webhooks(receiver.clone());
+        options.deliveries.webhooks = Some(receiver.clone());
     }
+    let leat = Leat::new(Process::start(kind, stores_in(&network), options), None);
     // This read gives the process some usage to write.
     let stream = leat.basin(BASIN).unwrap().stream("0").unwrap();
     stream.tail().await.unwrap();
@@ -91,11 +85,11 @@ fn each_kind_of_process_runs_its_own_background_work() {
     use Sending::{Nothing, Webhooks};
     use Work::{Deliveries, Heartbeat, Sweeps, Takeovers, UsageWrites};
 
-    let sweeping = Process::Server {
+    let sweeping = ProcessKind::Server {
         sweep_interval: Some(10 * MINUTE),
     };
     let all = [Sweeps, Deliveries, Heartbeat, Takeovers, UsageWrites];
-    for (process, sending, expected) in [
+    for (kind, sending, expected) in [
         (sweeping, Webhooks, &all[..]),
         (sweeping, Nothing, &[Sweeps, UsageWrites]),
         (
@@ -104,12 +98,12 @@ fn each_kind_of_process_runs_its_own_background_work() {
             &[Deliveries, Heartbeat, Takeovers, UsageWrites],
         ),
         (SERVER, Nothing, &[UsageWrites]),
-        (Process::ReadOnlyServer, Webhooks, &[]),
-        (Process::Function, Webhooks, &[]),
-        (Process::WebFunction, Webhooks, &[UsageWrites]),
-        (Process::Test, Webhooks, &[]),
+        (ProcessKind::ReadOnlyServer, Webhooks, &[]),
+        (ProcessKind::Function, Webhooks, &[]),
+        (ProcessKind::WebFunction, Webhooks, &[UsageWrites]),
+        (ProcessKind::Test, Webhooks, &[]),
     ] {
-        let work = simulated_time::run(Box::pin(work_of(process, sending)));
-        assert_eq!(work, expected, "{process:?} with {sending:?}");
+        let work = simulated_time::run(Box::pin(work_of(kind, sending)));
+        assert_eq!(work, expected, "{kind:?} with {sending:?}");
     }
 }

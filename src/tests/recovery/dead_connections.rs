@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::api::Auth;
-use crate::library::Process;
+use crate::process::ProcessKind;
 use crate::store::{Error, SimulatedBucket, Store};
 use crate::tests::recovery::server::Server;
 use crate::tests::simulated_time;
@@ -54,7 +54,7 @@ async fn burst(store: &dyn Store) {
 fn resets_of_append_after(freeze: Freeze, frozen: Duration, closed_after: Duration) -> u32 {
     simulated_time::run(Box::pin(async {
         let bucket = bucket_that_closes_after(closed_after);
-        let function = Server::open(&bucket, Process::Function, None, Auth::Open);
+        let function = Server::open(&bucket, ProcessKind::Function, None, Auth::Open);
         function.create_streams(CONNECTIONS).await;
         let streams: Vec<_> = (0..CONNECTIONS).map(|number| number.to_string()).collect();
         join_all(streams.iter().map(|stream| function.length(stream))).await;

@@ -3,7 +3,7 @@
 //! Like an instance of a function, each process sends far fewer requests than the lowest limit of its limiter.
 
 use crate::api::Auth;
-use crate::library::Process;
+use crate::process::ProcessKind;
 use crate::store::{Outage, SimulatedBucket};
 use crate::tests::recovery::clients::{Clients, Kind, Responses};
 use crate::tests::recovery::{scenario::assert_truthful, server::Server};
@@ -52,7 +52,7 @@ impl Fleet {
 
     async fn run_phases(self) {
         let bucket = SimulatedBucket::default();
-        let start = || Server::open(&bucket, Process::Function, None, Auth::Open);
+        let start = || Server::open(&bucket, ProcessKind::Function, None, Auth::Open);
         let streams = 4 * self.appends_per_sec;
         Box::pin(start().create_streams(streams)).await;
         let mut clients = Clients {

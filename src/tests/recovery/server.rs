@@ -14,9 +14,9 @@ use tokio::task::JoinHandle;
 use tower::ServiceExt;
 
 use crate::api::{ApiOptions, Auth};
-use crate::cli::config::{ExpressStore, Stores};
 use crate::engine::JournalOptions;
-use crate::library::{Leat, Process};
+use crate::library::Leat;
+use crate::process::{CheckedStores, Process, ProcessKind, Stores, stores::ExpressStore};
 use crate::service::{Options, subscriptions::Webhooks};
 use crate::store::SimulatedBucket;
 use crate::sweeper::{self, Report, Sweeper};
@@ -24,7 +24,7 @@ use crate::types::{record::Record, secret::SigningKey, time::Clock};
 
 pub(super) const BASIN: &str = "recovery";
 /// A server that sweeps only when a test tells it to.
-pub(super) const SERVER: Process = Process::Server {
+pub(super) const SERVER: ProcessKind = ProcessKind::Server {
     sweep_interval: None,
 };
 pub(super) const ORDERS_RECEIVER: &str = "https://mailer.invalid/";
@@ -46,25 +46,20 @@ impl Server {
     /// Starts a process with empty caches.
     pub(super) fn open(
         bucket: &SimulatedBucket,
-        process: Process,
+        kind: ProcessKind,
         journal: Option<JournalOptions>,
         auth: Auth,
     ) -> Self {
-        let stores = Stores {
-            main: "s3://bucket".parse().unwrap(),
-            express: ExpressStore::Main,
-        };
+        let receiver = Arc::<Receiver>::default();
         let mut options = Options::default();
         options.engine.journal = journal;
-        let leat = Leat::start(bucket.store(), &stores, Clock::system(), options, process);
-        let receiver = Arc::<Receiver>::default();
-        leat.service()
-            .subscriptions()
-            .set_webhooks(receiver.clone());
+        options.deliveries.webhooks = Some(receiver.clone());
+        let process = Process::start(kind, stores_in(bucket), options);
         let options = ApiOptions {
             auth,
-            ..leat.api_options()
+            ..process.api_options()
         };
+        let leat = Leat::new(process, None);
         let router = crate::api::router(leat.service().clone(), options);
         Self {
             leat,
@@ -187,6 +182,17 @@ impl Server {
 
     pub(super) fn delivered(&self, url: &str) -> u64 {
         self.receiver.delivered(url)
+    }
+}
+
+pub(super) fn stores_in(bucket: &SimulatedBucket) -> CheckedStores {
+    CheckedStores {
+        urls: Stores {
+            main: "s3://bucket".parse().unwrap(),
+            express: ExpressStore::Main,
+        },
+        combined: bucket.store(),
+        clock: Clock::system(),
     }
 }
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::api::{Auth, RootToken};
-use crate::library::Process;
+use crate::process::ProcessKind;
 use crate::storage::startup::{self, OpenMode};
 use crate::store::{Fault, Outage, Retrying, SimulatedBucket};
 use crate::tests::recovery::server::{BASIN, Server};
@@ -25,7 +25,7 @@ fn delay(kind: &'static str, ms: u64) -> Outage {
 fn status_with(fault: Outage, method: &str, path: &str, body: &Value) -> u16 {
     let test = Box::pin(async {
         let bucket = SimulatedBucket::default();
-        let server = Server::open(&bucket, Process::Function, None, Auth::Open);
+        let server = Server::open(&bucket, ProcessKind::Function, None, Auth::Open);
         server.create_streams(1).await;
         let feed = format!("basins/{BASIN}/feed");
         let history = json!({"history": true, "retention_policy": {"age": 604_800}}).to_string();
@@ -34,7 +34,7 @@ fn status_with(fault: Outage, method: &str, path: &str, body: &Value) -> u16 {
 
         bucket.set_outage(fault);
         let auth = Auth::Token(RootToken::new(ROOT_TOKEN).unwrap());
-        let server = Server::open(&bucket, Process::Function, None, auth);
+        let server = Server::open(&bucket, ProcessKind::Function, None, auth);
         let request = http::Request::builder()
             .method(method)
             .uri(format!("/v1/{path}"))

@@ -273,7 +273,7 @@ async fn a_recovered_stream_appears_again_with_the_records_that_are_left() {
         for listed in server.service_list("express/").await {
             cluster.store.delete(&listed.key).await.expect("deleted");
         }
-        let config = leat::cli::config::RecoverConfig {
+        let config = leat::cli::recover::RecoverConfig {
             dry_run: false,
             yes: true,
         };
@@ -475,7 +475,7 @@ async fn a_subscription_of_a_recovered_stream_fails_until_it_gets_a_position() {
     for listed in server.service_list("express/").await {
         cluster.store.delete(&listed.key).await.expect("deleted");
     }
-    let config = leat::cli::config::RecoverConfig {
+    let config = leat::cli::recover::RecoverConfig {
         dry_run: false,
         yes: true,
     };

@@ -1,7 +1,7 @@
 //! Creation, access, removal, damage and the stored format of subscriptions.
 
 use bytes::Bytes;
-use leat::api::{ApiOptions, Auth, RootToken, router};
+use leat::api::{ApiOptions, Auth, RootToken};
 use leat::service::{Options, Service};
 use leat::types::time::Clock;
 use leat::{
@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use super::wakes::{claim, pull, with_work};
 use super::{DURABLE, OF_BASIN, Setup, assert_has, column, wait};
 use crate::bucket_policy::overwrite;
-use crate::{fake_store::Fault, support::client::Client};
+use crate::fake_store::Fault;
+use crate::support::client::{Client, router_with_webhooks};
 
 #[apply(simulated_test!)]
 async fn subscriptions_are_created_once_and_listed_by_name() {
@@ -487,7 +488,7 @@ async fn a_former_signing_key_stays_published_for_ten_minutes() {
             auth: Auth::Token(RootToken::new(root).unwrap()),
             ..ApiOptions::default()
         };
-        let client = Client::of_router(router(service, options), "test-basin");
+        let client = Client::of_router(router_with_webhooks(service, options), "test-basin");
         column(
             &client
                 .root("GET", "/v1/stream/__ds/jwks.json")

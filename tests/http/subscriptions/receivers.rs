@@ -4,7 +4,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use axum::Router;
 use http::{HeaderMap, HeaderValue};
-use leat::api::{ApiOptions, router};
+use leat::api::ApiOptions;
 use leat::service::{Options, Service};
 use leat::store::Operation;
 use leat::types::name::BasinName;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{Setup, assert_has, column, wait};
-use crate::support::client::{Client, eventually};
+use crate::support::client::{Client, eventually, router_with_webhooks};
 use crate::support::server::ServerOptions;
 
 const SUBSCRIPTION: &str = "/basins/test-basin/subscriptions/s";
@@ -37,9 +37,9 @@ async fn a_process_that_may_not_call_a_url_shows_that_and_leaves_the_delivery_to
     leat.calls("ok").await;
     leat.client.append_bodies("a", &["2"]).await;
 
-    // The router allows only public addresses, and `ok` is not even a URL.
+    // This process allows only public addresses, and `ok` is not even a URL.
     let strict = Service::new(leat.store.clone(), Clock::system(), Options::default());
-    drop(router(strict.clone(), ApiOptions::default()));
+    drop(router_with_webhooks(strict.clone(), ApiOptions::default()));
     assert!(deliver(&strict).await <= Some(Duration::from_secs(1)));
     let shown = leat.show("s").await;
     assert_has(

@@ -46,7 +46,7 @@ pub(crate) enum Loopback {
 
 /// Receivers that are allowed besides public ones with `https`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Receivers {
+pub struct Receivers {
     /// Result of [`Receivers::parse_hosts`].
     pub(crate) hosts: Vec<String>,
     pub(crate) loopback: Loopback,

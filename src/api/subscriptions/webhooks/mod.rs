@@ -18,7 +18,8 @@ use parking_lot::Mutex;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, Response, redirect};
 
-pub(crate) use address::{Loopback, Receivers};
+pub(crate) use address::Loopback;
+pub use address::Receivers;
 
 use crate::api::http::security::auth::Auth;
 use crate::api::http::security::root_token::TokenText;
@@ -49,7 +50,7 @@ type Connections = RenewablePool<Client, reqwest::Error>;
 
 /// Sends webhooks to the allowed receivers.
 #[derive(Debug)]
-pub(crate) struct HttpWebhooks {
+pub struct HttpWebhooks {
     auth: Auth,
     receivers: Receivers,
     /// One HTTP client for each [`Reach`], built on first use. Each connects only to addresses that its resolver has
@@ -58,7 +59,9 @@ pub(crate) struct HttpWebhooks {
 }
 
 impl HttpWebhooks {
-    pub(crate) fn new(auth: Auth, receivers: Receivers) -> Self {
+    /// A sender that signs with the root token of `auth`.
+    #[must_use]
+    pub fn new(auth: Auth, receivers: Receivers) -> Self {
         Self {
             auth,
             receivers,

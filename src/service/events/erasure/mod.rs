@@ -58,7 +58,7 @@ pub struct Erasures<'a> {
     pub(in crate::service) context: &'a Context,
     pub(in crate::service) feeds: &'a Feeds,
     pub(in crate::service) streams: &'a Streams,
-    pub(crate) versioning: &'a VersioningCheck,
+    pub(in crate::service) versioning: &'a VersioningCheck,
 }
 
 impl<'a> Erasures<'a> {

@@ -5,7 +5,7 @@
 //! last, because the records must become unreadable in any case. Each check has its own key, because some stores accept
 //! only one write a second to a key.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use futures::FutureExt;
 
@@ -16,24 +16,21 @@ use crate::store::{Hazards, PROBE_PREFIX, StoreUrl, UnsafeBucket};
 use crate::types::id::random_hex;
 
 /// The buckets of a store that can have versioning, each with the prefix of the keys that lead to it.
-#[derive(Debug, Default)]
-pub(crate) struct VersioningCheck(OnceLock<Vec<(StoreUrl, &'static str)>>);
+#[derive(Debug)]
+pub(crate) struct VersioningCheck(Vec<(StoreUrl, &'static str)>);
 
 impl VersioningCheck {
-    /// Sets the URLs of the main store and the express store. Only the first call counts, and without one nothing is
-    /// checked.
-    pub(crate) fn set_stores(&self, main: &StoreUrl, express: Option<&StoreUrl>) {
-        let express = express.map(|url| (url, key::EXPRESS));
-        let buckets = std::iter::once((main, ""))
-            .chain(express)
-            .filter(|(url, _)| url.bucket().is_some() && !url.is_directory_bucket())
-            .map(|(url, prefix)| (url.clone(), prefix));
-        self.0.get_or_init(|| buckets.collect());
+    pub(crate) fn new(main: Option<StoreUrl>, express: Option<StoreUrl>) -> Self {
+        let buckets = [(main, ""), (express, key::EXPRESS)]
+            .into_iter()
+            .filter_map(|(url, prefix)| Some((url?, prefix)))
+            .filter(|(url, _)| url.bucket().is_some() && !url.is_directory_bucket());
+        Self(buckets.collect())
     }
 
     /// Fails if old versions in a bucket keep what an erasure has just removed, or if that is unknown.
     pub(super) async fn run(&self, context: &Context) -> Result<()> {
-        for (url, prefix) in self.0.get().into_iter().flatten() {
+        for (url, prefix) in &self.0 {
             let key = format!("{prefix}{PROBE_PREFIX}{}", random_hex());
             let found = Hazards::find_versioning_by_write(context.store(), url, &key)
                 .boxed()

@@ -24,12 +24,7 @@ const GROUP_BYTES_MAX: usize = 128;
 
 /// The URL of an allowed queue that a client has given by its name, URL or ARN.
 pub(crate) fn resolve<'a>(subscriptions: &'a Subscriptions, queue: &str) -> Result<&'a str> {
-    let allowed = subscriptions
-        .shared
-        .allowed_queues
-        .get()
-        .into_iter()
-        .flatten();
+    let allowed = subscriptions.shared.allowed_queues.iter();
     let url = queue_url(queue);
     let mut found = allowed.filter(|allowed| {
         url.as_ref() == Some(allowed) || allowed.rsplit('/').next() == Some(queue)

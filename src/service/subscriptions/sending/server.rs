@@ -122,7 +122,7 @@ impl Subscriptions {
             return;
         }
         let requests = Arc::new(Requests::default());
-        subscriptions.set_delivery_queue(requests.clone());
+        subscriptions.shared.queue.get_or_init(|| requests.clone());
         let mut changes = subscriptions.context.engine.feed_changes();
         let mut appends = subscriptions.context.engine.followed_appends();
 

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::api::{Auth, RootToken};
 use crate::engine::JournalOptions;
-use crate::library::Process;
+use crate::process::ProcessKind;
 use crate::store::SimulatedBucket;
 use crate::tests::recovery::server::{BASIN, LARGE_RECORD_BYTES, SERVER, Server};
 use crate::tests::recovery::table::commands::{self, BACKUP_PREFIX};
@@ -33,7 +33,11 @@ pub(super) struct Client {
 
 impl Client {
     /// Starts a process, and returns its client.
-    pub(super) fn start(bucket: &SimulatedBucket, process: Process, variables: Variables) -> Self {
+    pub(super) fn start(
+        bucket: &SimulatedBucket,
+        process: ProcessKind,
+        variables: Variables,
+    ) -> Self {
         let auth = Auth::Token(RootToken::new(ROOT_TOKEN).unwrap());
         let journal = (process == SERVER).then(JournalOptions::default);
         let server = Server::open(bucket, process, journal, auth);

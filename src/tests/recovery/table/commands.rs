@@ -1,4 +1,4 @@
-//! The steps that stand for commands of the program. Each opens the store as `src/commands` does.
+//! The steps that stand for commands of the program. Each opens the store as `src/cli` does.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::backup::{Backup, Copies, Expired, Mode, Selection};
 use crate::cli::repair::Repairer;
-use crate::process::stores::{BoxError, TRANSFER_WRITE_TIMEOUT};
+use crate::process::{BoxError, command::transfer_options};
 use crate::runtime::priority::Priority;
 use crate::service::{Options, Service};
 use crate::storage::startup::{self, OpenMode};
@@ -93,7 +93,8 @@ fn patient(store: Arc<dyn Store>) -> Arc<dyn Store> {
 }
 
 fn options() -> Options {
-    let mut options = Options::default();
-    options.engine.write_timeout = TRANSFER_WRITE_TIMEOUT;
-    options
+    Options {
+        engine: transfer_options(),
+        ..Options::default()
+    }
 }

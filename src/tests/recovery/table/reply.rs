@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 use serde_json::{Value, json};
 
-use crate::process::stores::BoxError;
+use crate::process::BoxError;
 use crate::tests::recovery::table::rows::TABLE;
 use crate::types::error::describe;
 

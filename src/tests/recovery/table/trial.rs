@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::library::Process;
+use crate::process::ProcessKind;
 use crate::store::{Fault, SimulatedBucket, StoreRequest};
 use crate::tests::recovery::server::SERVER;
 use crate::tests::recovery::table::client::{Client, Variables, require_success};
@@ -31,7 +31,7 @@ pub(super) enum Caches {
 /// The state from which all runs of a row begin.
 pub(super) struct Fixture {
     row: &'static Row,
-    process: Process,
+    process: ProcessKind,
     bucket: SimulatedBucket,
     variables: Variables,
     wall_ms: u64,
@@ -79,7 +79,7 @@ impl Fixture {
         let process = if row.has_servers {
             SERVER
         } else {
-            Process::Function
+            ProcessKind::Function
         };
         let set_up = Box::pin(async {
             let bucket = SimulatedBucket::default();
@@ -306,7 +306,8 @@ impl Run<'_> {
         if row.effect.is_empty() && row.after_success.is_empty() {
             return Observation::default();
         }
-        let mut observer = Client::start(copy, Process::Function, self.client.variables.clone());
+        let mut observer =
+            Client::start(copy, ProcessKind::Function, self.client.variables.clone());
         Observation {
             effect: observer.send_all(&row.effect).await,
             after_success: observer.send_all(&row.after_success).await,

@@ -91,7 +91,6 @@ impl Node {
     /// Gives a process its receivers, and lets a server deliver.
     pub(in crate::simulation) fn start(client: Client, runtime: &Runtime) -> Arc<Self> {
         let node = Arc::new_cyclic(|node| {
-            // The router would set other receivers, and only the first ones count.
             client
                 .service
                 .subscriptions()
