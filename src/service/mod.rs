@@ -9,7 +9,7 @@
 //! | module | content |
 //! |---|---|
 //! | `walk` | visits all streams of a store, for backups and tools |
-//! | `subscriptions`, `details`, `restore`, `transfer` | deliveries; descriptions of streams; backups; export and import |
+//! | `subscriptions`, `details`, `owners`, `restore`, `transfer` | deliveries; descriptions of streams; which server writes a stream; backups; export and import |
 //! | `events` | appends on a condition, reads by query, saved states, erasures |
 //! | `s2`, `durable`, `usage` | basins, streams and records; buckets and Durable Streams; figures for metrics |
 //! | `feed` | orders the changes of all streams of a basin or bucket |
@@ -25,6 +25,7 @@ mod error;
 pub mod events;
 pub(crate) mod feed;
 mod lifecycle;
+mod owners;
 mod read_back;
 mod readiness;
 mod restore;
@@ -36,8 +37,6 @@ pub(crate) mod walk;
 
 use std::{sync::Arc, time::Duration};
 
-use futures::StreamExt;
-use futures::stream::BoxStream;
 use tokio_util::task::TaskTracker;
 
 pub(crate) use crate::engine::HintRequest;
@@ -48,11 +47,13 @@ pub use error::{Cause, Denial, Error as ServiceError, Result as ServiceResult, S
 pub use events::erasure::Erasures;
 pub(crate) use feed::{Notice, Selection, View, WaitKind};
 pub(crate) use lifecycle::{EntryState, live_version};
+pub use owners::Owners;
+pub(crate) use owners::Writers;
 pub(crate) use read_back::ReadBack;
 pub(crate) use restore::{Restoration, RestoredContent};
 pub(crate) use transfer::{EmptyStream, RecordSearch, append_messages, read_version};
 
-use crate::engine::{self, Engine, Stream};
+use crate::engine::{self, Engine};
 use crate::runtime::memory::Budget;
 use crate::service::access_tokens::AccessTokens;
 use crate::service::context::Context;
@@ -69,20 +70,12 @@ use crate::service::s2::{BasinDeletion, Basins, CreationRate, StreamRecords, Str
 use crate::service::subscriptions::{DeliveryOptions, Subscriptions};
 use crate::service::transfer::Transfer;
 use crate::service::usage::{Prices, Usage};
-use crate::storage::format::basin::BasinRecord;
-use crate::storage::format::bucket::BucketRecord;
 use crate::storage::format::identity::INTERNAL;
 use crate::store::{Store, StoreUrl};
-use crate::types::access::{Mode, Operation};
+use crate::types::access::Mode;
 use crate::types::config::StorageClass;
 use crate::types::feed::FeedFilter;
-use crate::types::id::StreamHash;
-use crate::types::name::{ContainerName, StreamName};
-use crate::types::owner_hint::OwnerHint;
 use crate::types::time::Clock;
-
-/// How long a request waits to learn which server writes its stream. After that, it is handled as if none did.
-const WRITERS_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Settings of the service.
 #[derive(Clone, Debug)]
@@ -121,16 +114,6 @@ impl Default for Options {
             engine: engine::Options::default(),
         }
     }
-}
-
-/// Who writes a stream, as far as this process knows.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Writers {
-    /// URL of the server that has the stream in its journal, if it is another server.
-    pub(crate) owner: Option<String>,
-    /// Whether other servers write the stream, too: one has changed it in the last minute, or this server is busy, so that
-    /// others probably get the same requests.
-    pub(crate) are_several: bool,
 }
 
 /// A handle on all parts of the service. Clones share their caches and background tasks.
@@ -276,85 +259,6 @@ impl Service {
         self.parts.context.engine.close_journal().await;
     }
 
-    /// Waits until this process opens another journal. Yields the URLs of the other servers that are writing one.
-    pub async fn discover_servers(&self) -> ServiceResult<Vec<String>> {
-        self.parts.context.engine.journal_opened().await;
-        Ok(self.parts.context.engine.find_servers().await?)
-    }
-
-    /// The requests for hints that the followers of this process need now.
-    pub(crate) fn hint_requests(&self) -> Vec<HintRequest> {
-        self.parts.context.engine.hint_requests()
-    }
-
-    /// Yields hints for another server about those of these streams that this process owns.
-    pub(crate) fn watch_owned(&self, hashes: &[StreamHash]) -> BoxStream<'static, OwnerHint> {
-        self.parts.context.engine.watch_owned(hashes)
-    }
-
-    /// Asks owners in the same program for hints, as a server does through HTTP. This is for the simulation.
-    ///
-    /// `find_owner` returns the service with an address, unless that is unreachable. The result has a response for each
-    /// request, whose items pass one hint each to the followers of this process.
-    pub fn ask_for_hints(
-        &self,
-        find_owner: impl Fn(&str) -> Option<Self>,
-    ) -> Vec<BoxStream<'static, Box<dyn FnOnce() + Send>>> {
-        let mut responses = Vec::new();
-        for request in self.hint_requests() {
-            let Some(owner) = find_owner(&request.owner) else {
-                request.revoke_hints();
-                continue;
-            };
-            let hashes: Vec<_> = request.hashes().copied().collect();
-            let request = Arc::new(request);
-            let delivery = move |hint: OwnerHint| -> Box<dyn FnOnce() + Send> {
-                let request = request.clone();
-                Box::new(move || request.accept(hint))
-            };
-            responses.push(owner.watch_owned(&hashes).map(delivery).boxed());
-        }
-        responses
-    }
-
-    /// Finds out who writes a stream. Loads it only for an append, which needs it anyway.
-    pub(crate) async fn writers(
-        &self,
-        operation: Operation,
-        container: &ContainerName,
-        name: &StreamName,
-    ) -> Writers {
-        let is_busy = self.parts.context.engine.is_busy();
-        let find = |stream: Arc<Stream>| async move {
-            // A busy server picks the target for forwarding by a hash, so it need not look up the journal's owner.
-            if operation == Operation::Append && !is_busy {
-                stream.refresh_owner().await?;
-            }
-            Ok(Writers {
-                owner: stream.owner_address(),
-                are_several: is_busy || !stream.is_alone(),
-            })
-        };
-        let containers = self.containers();
-        let find = async {
-            match container {
-                ContainerName::Basin(basin) => {
-                    let found = containers.call_existing::<BasinRecord, _, _>(basin, name, find);
-                    found.await.ok()
-                }
-                ContainerName::Bucket(bucket) => {
-                    let found = containers.call_existing::<BucketRecord, _, _>(bucket, name, find);
-                    found.await.ok()
-                }
-            }
-        };
-        let found = tokio::time::timeout(WRITERS_TIMEOUT, find).await;
-        found.ok().flatten().unwrap_or(Writers {
-            owner: None,
-            are_several: is_busy,
-        })
-    }
-
     /// Memory budget for what clients make the process hold.
     #[must_use]
     pub fn memory(&self) -> &Budget {
@@ -459,6 +363,14 @@ impl Service {
     /// Deletes basins.
     pub fn basin_deletion(&self) -> BasinDeletion {
         BasinDeletion::new(&self.parts.lifecycle, self.parts.feeds.clone())
+    }
+
+    /// Finds the servers that write streams.
+    pub fn owners(&self) -> Owners<'_> {
+        Owners {
+            engine: self.engine(),
+            containers: self.containers(),
+        }
     }
 
     /// Describes streams.

@@ -436,7 +436,7 @@
   invariant: I-18
   description: A batch enters another incarnation than the one for which it was encrypted.
   edits:
-    - file: src/service/s2/records.rs
+    - file: src/service/s2/keyed_append.rs
       old: Some(version.doc.header.incarnation)
       new: None
 
@@ -962,7 +962,7 @@
   description: A read with a maximum age uses a version that ends before its bound.
   test: *events
   edits:
-    - file: src/service/events/mod.rs
+    - file: src/service/events/open_stream.rs
       old: 'read.before.is_some_and(|before| before > tail)'
       new: 'false'
 
@@ -1238,7 +1238,7 @@
   description: An erasure does not reach a stream of its name that a repair brings back from a journal.
   test: *erasure-and-tools
   edits:
-    - file: src/tools/repair/erasures.rs
+    - file: src/cli/repair/erasures.rs
       old: 'added.is_empty()'
       new: 'true'
 
@@ -1427,7 +1427,7 @@
   description: A read with a maximum age keeps a version that is older than its mark.
   test: *marks
   edits:
-    - file: src/service/events/mod.rs
+    - file: src/service/events/open_stream.rs
       old: 'version.doc.marks().erased_since(since).is_none()'
       new: 'false'
 

@@ -8,6 +8,7 @@ use std::ops::Range;
 use crate::engine::ManifestVersion;
 use crate::service::error::{Error, Result};
 use crate::types::error::Invalid;
+use crate::types::event::EventRead;
 use crate::types::name::StreamName;
 use crate::types::query::Query;
 
@@ -35,6 +36,12 @@ pub(super) fn check_time(name: &str, time: u64, last_timestamp: Option<u64>) -> 
         }
     }
     Ok(())
+}
+
+pub(super) fn check_query(read: &EventRead) -> Result<()> {
+    read.query
+        .check()
+        .map_err(|Invalid(why)| Error::Invalid(why))
 }
 
 pub(super) fn check_no_stream(query: &Query) -> std::result::Result<(), Invalid> {

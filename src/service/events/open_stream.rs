@@ -1,18 +1,22 @@
-//! Searches the stream or feed of a read for one page of matching events.
+//! Opens the stream or feed of a read, and searches it for one page of matching events.
 //!
 //! The search of a stream is left to the engine. A feed needs two more steps. Its changes must be collected, which
 //! happens only when the stored events do not fill the page. And its events are filtered, because the caller may have
 //! selected only some, or may not see all. See `docs/design/events.md` and `docs/design/feeds.md`.
 
 use std::ops::Range;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;
 
-use crate::engine::{self, Effort, Limit, MatchPage, Reader, wait_with_records};
+use crate::engine::{
+    self, Effort, Limit, ManifestVersion, MatchPage, Reader, Stream, wait_with_records,
+};
 use crate::service::error::{Error, Result, stream_error};
-use crate::service::feed::FeedReading;
-use crate::storage::format::erasures::erased::Form;
+use crate::service::events::checks::{check_no_stream, check_queryable};
+use crate::service::s2::{StreamRef, Streams};
+use crate::service::{feed::FeedReading, lifecycle::container::StreamCallOutcome};
+use crate::storage::format::{basin::BasinRecord, erasures::erased::Form};
 use crate::types::event::{Declined, Direction, EventRead};
 use crate::types::feed::is_shown_again;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, PAGE_HEADERS_MAX};
@@ -20,7 +24,7 @@ use crate::types::query::{Pattern, Query, RecordLayout};
 use crate::types::record::{
     BeyondTail, Header, ReadLimits, ReadRequest, ReadStart, SequencedRecord, count_headers,
 };
-use crate::types::time::Deadline;
+use crate::types::{error::Invalid, id::Incarnation, time::Deadline};
 
 /// Time after which a page of a feed is returned although changes are still being collected.
 const COLLECT_TIME_MAX: Duration = Duration::from_secs(2);
@@ -243,4 +247,53 @@ impl OpenStream {
         }
         Ok(page)
     }
+}
+
+/// Opens the stream or feed of a read. A stream that does not exist must pass `check_missing`, and the result then has
+/// the record of its basin.
+pub(super) async fn open<M: Future<Output = Result<()>>>(
+    streams: &Streams,
+    StreamRef { basin, name, .. }: &StreamRef,
+    read: &EventRead,
+    check_missing: impl Fn(Incarnation) -> M,
+) -> Result<StreamCallOutcome<OpenStream, BasinRecord>> {
+    let load = |stream: Arc<Stream>| async move {
+        let mut version = stream.live_within(read.max_age).await?;
+        if !read.max_age.is_zero() && knows_later_version(read, &version) {
+            version = stream.refresh_live().await?;
+        }
+        Ok((stream, version))
+    };
+    let (stream, version) = match streams
+        .containers
+        .call_stream_or_check::<BasinRecord, _, _, _>(basin, name, load, check_missing)
+        .await?
+    {
+        StreamCallOutcome::Done(found) => found,
+        StreamCallOutcome::NoStream(record) => return Ok(StreamCallOutcome::NoStream(record)),
+    };
+    let feed = FeedReading::open(&streams.feeds, &version).await?;
+    check_queryable(&version, name)?;
+    if feed.is_none() {
+        check_no_stream(&read.query).map_err(|Invalid(why)| Error::Invalid(why))?;
+    }
+    Ok(StreamCallOutcome::Done(OpenStream {
+        reader: Reader::new(stream, version, 0).with_max_age(read.max_age),
+        feed,
+        sees_all: streams.feeds.view().has_streams(),
+        effort: Effort::Usual,
+    }))
+}
+
+/// Whether the bounds, the history or the mark of a read may come from a later version than this one.
+fn knows_later_version(read: &EventRead, version: &ManifestVersion) -> bool {
+    let tail = version.doc.log.next_seq_num;
+    let has_later_end = read.before.is_some_and(|before| before > tail);
+    let has_other_history = read
+        .history
+        .is_some_and(|history| history != version.doc.header.history());
+    let has_unknown_mark = read
+        .since
+        .is_some_and(|since| version.doc.marks().erased_since(since).is_none());
+    read.first_position() > tail || has_later_end || has_other_history || has_unknown_mark
 }

@@ -19,8 +19,8 @@ use futures::future::{BoxFuture, ready};
 use crate::engine::{self, Effort, Limit, MatchPage, States};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::events::missing::MissingStream;
-use crate::service::events::open_stream::OpenStream;
-use crate::service::events::{Events, check_query};
+use crate::service::events::open_stream::{OpenStream, open};
+use crate::service::events::{Events, checks::check_query, provision::check_counts_as_empty};
 use crate::service::feed::WaitKind;
 use crate::service::lifecycle::container::StreamCallOutcome;
 use crate::service::s2::StreamRef;
@@ -545,14 +545,12 @@ impl EventReader {
     /// Looks up a stream that was missing. Fails if it still is, and no longer counts as empty.
     async fn open_again(&mut self) -> Result<()> {
         // The read has looked for a lost manifest when it began.
-        let open = self
-            .events
-            .open(&self.target, &self.read, |_| ready(Ok(())));
+        let streams = &self.events.0;
+        let open = open(streams, &self.target, &self.read, |_| ready(Ok(())));
         match open.boxed().await? {
             StreamCallOutcome::Done(opened) => self.opened = Some(opened),
             StreamCallOutcome::NoStream(basin) => {
-                self.events
-                    .check_counts_as_empty(&basin, &self.target.name, &self.read)?;
+                check_counts_as_empty(streams, &basin, &self.target.name, &self.read)?;
             }
         }
         self.missing = None;

@@ -9,54 +9,37 @@
 //! ([`FeedLink`]).
 //!
 //! No reader sees a feed with gaps: nothing is collected until all streams have joined, and a removal ends the events
-//! before any stream leaves. A slow process may add streams after a removal has passed them, so it checks the record
-//! after each page, and undoes that page. See "Enabling and removing" in `docs/design/feeds.md`.
+//! before any stream leaves. See "Enabling and removing" in `docs/design/feeds.md`.
 
-use std::sync::OnceLock;
+use futures::FutureExt;
 
-use futures::{FutureExt, StreamExt};
-
-use crate::engine;
 use crate::service::context::Context;
 use crate::service::error::durable::Result;
-use crate::service::error::{Error as ServiceError, Result as ServiceResult, stream_error};
+use crate::service::error::{Error as ServiceError, Result as ServiceResult};
+use crate::service::feed::catalog_pages::{join_page, leave_page};
 use crate::service::feed::continuation::Continuation;
-use crate::service::feed::{
-    Feeds, LinkedFeed, STREAMS_AT_ONCE, being_restored, has_events_of, unfinished,
-};
+use crate::service::feed::own_stream::{create_events, set_feed_retention};
+use crate::service::feed::{Feeds, LinkedFeed, being_restored, has_events_of, unfinished};
 use crate::service::lifecycle::catalog::list_catalog;
 use crate::service::lifecycle::container::Containers;
-use crate::service::lifecycle::create::NewStream;
-use crate::service::lifecycle::protection::Removal;
-use crate::service::lifecycle::{EntryState, Lifecycle, live_version};
+use crate::service::lifecycle::{live_version, protection::Removal};
 use crate::storage::cas::header::State;
-use crate::storage::format::{
-    basin::BasinRecord, bucket::BucketRecord, durable_state::DurableState, identity::Identity,
-    manifest::Manifest,
-};
+use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, identity::Identity};
 use crate::storage::header::DocumentHeader;
-use crate::storage::header_fields::feed_role::{Completeness, FeedLink, FeedRef, FeedRole};
-use crate::storage::key::{self, CatalogEntry, StreamKind};
-use crate::store::{ListQuery, Purpose};
-use crate::types::config::{
-    RetentionPolicy, StorageClass, StreamConfig, StreamConfigLayer, TimestampingMode,
-};
-use crate::types::durable::{ContentType, Lifetime};
+use crate::storage::header_fields::feed_role::{FeedLink, FeedRef, FeedRole};
+use crate::store::Purpose;
+use crate::types::config::RetentionPolicy;
 use crate::types::feed::{FeedConfig, FeedInfo, FeedState};
 use crate::types::id::Incarnation;
 use crate::types::name::ContainerName;
 use crate::types::stream::ListRequest;
 use crate::types::time::Deadline;
 
-/// Catalog entries after which the progress is stored.
-const PAGE_KEYS: usize = 1_000;
-
 /// The operations that change whether a basin or bucket has a feed.
 #[derive(Clone, Copy)]
 pub struct FeedSetup<'a> {
     pub(super) context: &'a Context,
     pub(super) containers: &'a Containers,
-    pub(super) lifecycle: &'a Lifecycle,
     pub(super) feeds: &'a Feeds,
 }
 
@@ -165,7 +148,7 @@ impl FeedSetup<'_> {
                 self.context.remove_unused(&marker).await;
             }
             if let Some(retention) = config.retention_policy {
-                self.set_feed_retention(&header, &linked, retention)
+                set_feed_retention(self.feeds, &header, &linked, retention)
                     .boxed()
                     .await?;
             }
@@ -340,14 +323,12 @@ impl FeedSetup<'_> {
         }
         let next = if link.state == FeedState::Removing {
             self.feeds.members().end_events(linked).await?;
-            let (entries, next) = self.next_catalog_page(linked).await?;
-            self.pass_entries(linked, entries, None).await?;
-            next
+            leave_page(self.feeds, linked).await?
         } else {
             match live_version(&self.context.engine.stream(&linked.identity)).await? {
-                None => return self.create_events(linked).await,
+                None => return create_events(self.feeds, linked).await,
                 Some(found) if has_events_of(&found.doc, &link.feed) => {
-                    let next = self.join_page(linked, None).await?;
+                    let next = join_page(self.feeds, linked, None).await?;
                     next.or_else(|| Some(in_state(link, FeedState::Active)))
                 }
                 // A client has just created an ordinary stream with the feed's name, so the feed is given up.
@@ -403,7 +384,7 @@ impl FeedSetup<'_> {
         let deadline = self.context.deadline();
         while live_version(&stream).await?.is_none() && !deadline.has_passed() {
             self.check_unchanged(linked).await?;
-            self.create_events(linked).await?;
+            create_events(self.feeds, linked).await?;
         }
         Ok(())
     }
@@ -415,225 +396,11 @@ impl FeedSetup<'_> {
         saved: &Continuation<'_>,
     ) -> ServiceResult<()> {
         let mut progress = linked.clone();
-        while let Some(next) = self.join_page(&progress, Some(saved)).await? {
+        while let Some(next) = join_page(self.feeds, &progress, Some(saved)).await? {
             self.check_unchanged(linked).await?;
             progress.link = next;
         }
         Ok(())
-    }
-
-    /// Adds the streams of the next catalog page to the feed. Returns the link with that progress, or `None` after the
-    /// last page.
-    async fn join_page(
-        self,
-        linked: &LinkedFeed,
-        saved: Option<&Continuation<'_>>,
-    ) -> ServiceResult<Option<FeedLink>> {
-        let (entries, next) = self.next_catalog_page(linked).await?;
-        let passed = self.pass_entries(linked, entries.clone(), saved).await;
-        let undone = self.undo_page_if_removed(linked, entries).await;
-        passed?;
-        undone?;
-        Ok(next)
-    }
-
-    /// Takes the streams of a page out of the feed again, if the feed was removed meanwhile. Otherwise a stream that
-    /// joins late would write markers for a feed that is gone.
-    async fn undo_page_if_removed(
-        self,
-        passed: &LinkedFeed,
-        entries: Vec<CatalogEntry>,
-    ) -> ServiceResult<()> {
-        let current = self.feeds.load_link(&passed.link.feed.container).await?;
-        if current.is_none_or(|now| {
-            now.link.feed != passed.link.feed || now.link.state == FeedState::Removing
-        }) {
-            let mut removed = passed.clone();
-            removed.link.state = FeedState::Removing;
-            self.feeds.members().end_events(&removed).await?;
-            self.pass_entries(&removed, entries, None).await?;
-        }
-        Ok(())
-    }
-
-    /// Tries once to create the stream with the events.
-    async fn create_events(self, LinkedFeed { link, identity }: &LinkedFeed) -> Result<()> {
-        let stream = self.context.engine.stream(identity);
-        let known = stream.known().filter(|known| !known.doc.header.is_live());
-        let new = NewStream {
-            stream: &stream,
-            tombstone: known.as_deref(),
-            incarnation: Incarnation::fresh(),
-            cipher: None,
-        };
-        let fill = |first: &mut Manifest| {
-            let retention_policy = link.config.retention_policy;
-            // A rebuilt feed must accept the original timestamps of its events.
-            let timestamping_mode = if link.is_rebuilt() {
-                Some(TimestampingMode::ClientPrefer)
-            } else {
-                Some(TimestampingMode::Arrival)
-            };
-            first.config = StreamConfigLayer {
-                retention_policy,
-                timestamping_mode,
-                ..Default::default()
-            }
-            .resolve(StorageClass::Standard);
-            first.config.timestamping.uncapped = link.is_rebuilt();
-            first.header.set_feed_role(Some(FeedRole::Events {
-                feed: link.feed.clone(),
-                kept_from: 0,
-                first_seq_num: link.first_seq_num,
-                completeness: Completeness::Unstated,
-            }));
-            first.log.trim_point = link.first_seq_num;
-            first.log.next_seq_num = link.first_seq_num;
-            if identity.kind == StreamKind::Durable {
-                let json = ContentType::new("application/json").expect("the content type is valid");
-                let durable = DurableState::new(json, Lifetime::Unlimited, self.context.now_ms());
-                first.log.durable = Some(Box::new(durable));
-            }
-        };
-        let feeds = self.feeds;
-        match &link.feed.container {
-            ContainerName::Basin(name) => feeds.try_create::<BasinRecord>(name, new, fill).await?,
-            ContainerName::Bucket(name) => {
-                feeds.try_create::<BucketRecord>(name, new, fill).await?
-            }
-        };
-        Ok(())
-    }
-
-    /// Lists the next page of the catalog. Also returns the link with the progress after that page, or `None` for the
-    /// last page.
-    async fn next_catalog_page(
-        self,
-        linked: &LinkedFeed,
-    ) -> ServiceResult<(Vec<CatalogEntry>, Option<FeedLink>)> {
-        let container = linked.identity.container;
-        let query = ListQuery {
-            prefix: key::catalog(container),
-            start_after: linked.link.done_to.clone(),
-            limit: PAGE_KEYS,
-        };
-        let page = self.context.engine.store_of(container).list(query).await?;
-        let entries: Vec<_> = page
-            .iter()
-            .filter_map(|listed| key::parse_catalog_entry(container, &listed.key))
-            .collect();
-        let last_of_full_page = page.get(PAGE_KEYS - 1);
-        let progress = last_of_full_page.map(|last| FeedLink {
-            done_to: Some(last.key.clone()),
-            ..linked.link.clone()
-        });
-        Ok((entries, progress))
-    }
-
-    /// Lets streams join or leave. After an error, it waits for the commits under way, so that they can be undone.
-    async fn pass_entries(
-        self,
-        linked: &LinkedFeed,
-        entries: Vec<CatalogEntry>,
-        saved: Option<&Continuation<'_>>,
-    ) -> ServiceResult<()> {
-        let failure = &OnceLock::new();
-        let pass = |entry| async move {
-            if failure.get().is_none()
-                && let Err(error) = self.pass_entry(linked, entry, saved).await
-            {
-                failure.get_or_init(|| error);
-            }
-        };
-        futures::stream::iter(entries)
-            .for_each_concurrent(STREAMS_AT_ONCE, pass)
-            .await;
-        failure.get().cloned().map_or(Ok(()), Err)
-    }
-
-    /// Lets the stream of one catalog entry join or leave the feed. A creation that is under way may
-    /// have read the container before the feed changed, so it is ended here, and starts over.
-    async fn pass_entry(
-        self,
-        linked: &LinkedFeed,
-        entry: CatalogEntry,
-        saved: Option<&Continuation<'_>>,
-    ) -> ServiceResult<()> {
-        let LinkedFeed { link, identity } = linked;
-        let stream = self.context.engine.stream(&Identity {
-            name: entry.name.clone(),
-            ..*identity
-        });
-        let is_removing = link.state == FeedState::Removing;
-        let found = match self.lifecycle.resolve_entry(&stream, &entry, 0).await {
-            Ok(EntryState::Live(found)) => found,
-            Ok(_) => return Ok(()),
-            // A damaged stream must not block the removal. After its repair, its next feed marker lets the sweeper take
-            // it out.
-            Err(ServiceError::Storage { .. }) if is_removing => return Ok(()),
-            Err(ServiceError::Storage { message, source }) => {
-                let message = format!(
-                    "stream `{}` cannot join the feed until it is repaired or deleted: {message}",
-                    entry.name
-                );
-                return Err(ServiceError::Storage { message, source });
-            }
-            Err(error) => return Err(error),
-        };
-
-        let members = self.feeds.members();
-        if !is_removing {
-            return match members.join(&stream, link, saved).await {
-                Err(engine::Error::NoStream) => Ok(()),
-                joined => joined.map_err(|error| stream_error(&entry.name, error)),
-            };
-        }
-        if found.doc.is_feed() {
-            members.end_events(linked).await
-        } else {
-            members.leave(&stream, &link.feed).await
-        }
-    }
-
-    async fn set_feed_retention(
-        self,
-        container: &DocumentHeader,
-        linked: &LinkedFeed,
-        retention_policy: RetentionPolicy,
-    ) -> ServiceResult<()> {
-        let stream = self.context.engine.stream(&linked.identity);
-        let feed = &linked.link.feed;
-        let found = live_version(&stream)
-            .await?
-            .filter(|found| has_events_of(&found.doc, feed));
-        let Some(found) =
-            found.filter(|found| found.doc.config.retention_policy != retention_policy)
-        else {
-            return Ok(());
-        };
-        let due = stream
-            .schedule_visit(found.doc.header.incarnation, self.context.now_ms())
-            .await?;
-        let mut allowed = Ok(());
-        let change = |now: &Manifest| {
-            allowed = match Removal::of_retention(now.config.retention_policy, retention_policy) {
-                Some(removal) => removal.check_header(container, &feed.container),
-                None => Ok(()),
-            };
-            if allowed.is_err() || !has_events_of(now, feed) {
-                return None;
-            }
-            let config = StreamConfig {
-                retention_policy,
-                ..now.config
-            };
-            Some(now.reconfigured(config, Some(due.clone()), self.context.now_ms()))
-        };
-        stream
-            .update(change)
-            .await
-            .map_err(|error| stream_error(&stream.identity.name, error))?;
-        allowed
     }
 }
 

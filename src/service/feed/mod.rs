@@ -30,7 +30,8 @@
 //! | `reading`, `tail` | what a reader must do before it reports the end, and after a wait |
 //! | `uncollected` | what a read-only server does in place of a collection |
 //! | `view`, `filter` | which events a caller gets |
-//! | `enable`, `members` | enabling and removing; streams join and leave |
+//! | `enable`, `own_stream` | enabling and removing; creates the stream with the events |
+//! | `catalog_pages`, `members` | all streams join or leave; one stream does |
 //! | `markers` | lists and writes markers |
 //! | `rebuild` | a new feed in the place of a lost one |
 //! | `refill`, `continuation` | its saved events, and where each stream continues them |
@@ -38,6 +39,7 @@
 //! | `owner` | finds the feeds of a stream whose basin or bucket has lost its record |
 //! | `sweep` | the work of the sweeper |
 
+mod catalog_pages;
 mod changes;
 mod cleanup;
 mod collection;
@@ -52,6 +54,7 @@ mod markers;
 mod members;
 mod merge;
 mod obstacles;
+mod own_stream;
 mod owner;
 mod reading;
 mod rebuild;
@@ -334,7 +337,6 @@ impl Feeds {
         FeedSetup {
             context: &self.context,
             containers: &self.containers,
-            lifecycle: &self.lifecycle,
             feeds: self,
         }
     }

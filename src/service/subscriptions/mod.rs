@@ -78,7 +78,7 @@ pub(crate) use receivers::signing::{Keys, Ticket};
 pub use receivers::webhooks::{Answer, Call, CallError, Webhooks};
 pub use sending::scheduler::Remaining;
 pub(crate) use sending::scheduler::deliver_topic;
-pub(crate) use sending::server::{hand_over_deliveries, run_handler};
+pub(crate) use sending::{schedulers::run_handler, takeover::hand_over_deliveries};
 pub(crate) use status::Status;
 pub(crate) use workers::{Lease, Report};
 

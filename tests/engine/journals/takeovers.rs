@@ -227,6 +227,7 @@ async fn a_server_finds_the_others_that_write_a_journal() {
     assert!(
         first
             .service
+            .owners()
             .discover_servers()
             .await
             .expect("listed")
@@ -235,7 +236,12 @@ async fn a_server_finds_the_others_that_write_a_journal() {
     let second = at("http://b").process();
     append_to_all(&second, &streams, "b").await;
     assert_eq!(
-        second.service.discover_servers().await.expect("listed"),
+        second
+            .service
+            .owners()
+            .discover_servers()
+            .await
+            .expect("listed"),
         ["http://a"]
     );
     let counts = second.meter.counts();
@@ -248,6 +254,7 @@ async fn a_server_finds_the_others_that_write_a_journal() {
     assert!(
         third
             .service
+            .owners()
             .discover_servers()
             .await
             .expect("listed")

@@ -70,10 +70,10 @@ impl HintNetwork {
         self.next_request_ms = world.now_ms + INTERVAL_MS;
         let find_owner = |address: &str| {
             let owner = world.running().find(|owner| owner.host.name == address)?;
-            Some(owner.service.clone())
+            Some(owner.service.owners())
         };
         for follower in world.running() {
-            for hints in follower.enter(|| follower.service.ask_for_hints(find_owner)) {
+            for hints in follower.enter(|| follower.service.owners().ask_for_hints(find_owner)) {
                 self.responses.push(OpenResponse {
                     follower: follower.host.clone(),
                     ends_ms: world.now_ms + DURATION_MS,

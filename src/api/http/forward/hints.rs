@@ -78,6 +78,7 @@ pub(super) async fn respond(
         )
     })?;
     let pieces = service
+        .owners()
         .watch_owned(&hashes)
         .take_until(sleep(HintRequest::DURATION))
         .map(|hint| hint.encode())
@@ -113,7 +114,7 @@ impl HintClient {
             sleep(HintRequest::INTERVAL).await;
             while running.try_join_next().is_some() {}
             self.paused.lock().retain(|_, until| monotonic() < *until);
-            for request in service.hint_requests() {
+            for request in service.owners().hint_requests() {
                 if !self.paused.lock().contains_key(&request.owner) {
                     running.spawn(self.clone().ask(service.read_back(), request));
                 }

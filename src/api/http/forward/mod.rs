@@ -153,7 +153,7 @@ impl Forwarder {
     /// whichever comes first.
     pub(crate) async fn find_others(self, service: Service) {
         loop {
-            match service.discover_servers().await {
+            match service.owners().discover_servers().await {
                 Ok(servers) => {
                     let peers: Vec<_> = servers
                         .iter()

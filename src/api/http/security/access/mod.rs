@@ -244,7 +244,7 @@ impl Access {
         let (service, name) = uncounted
             .stream(&[operation], container.clone(), name)
             .ok()?;
-        let writers = service.writers(operation, container, &name).await;
+        let writers = service.owners().writers(operation, container, &name).await;
         Some((&self.service, writers))
     }
 
