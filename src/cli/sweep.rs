@@ -120,5 +120,5 @@ async fn sweeper(
         visits_max: config.visits_max,
         ..sweeper::Options::default()
     };
-    Ok(Sweeper::new(service, options).for_store(&config.stores.main))
+    Ok(Sweeper::new(service, options))
 }

@@ -106,13 +106,12 @@ impl Queue {
 pub(crate) async fn run_deliveries(
     service: Service,
     queue: String,
-    clock: Clock,
     metrics: &EmbeddedMetrics,
 ) -> Result<(), Error> {
     let function = &Delivery {
+        clock: service.engine().clock().clone(),
         service,
         queue,
-        clock,
         reminders: Mutex::default(),
         polls: Mutex::default(),
         markers: Mutex::new(Debouncer::new()),

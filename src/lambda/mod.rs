@@ -108,18 +108,13 @@ pub struct Options {
 }
 
 /// Handles events until an error occurs or AWS ends the environment.
-pub(crate) async fn run(
-    app: Router,
-    service: Service,
-    clock: Clock,
-    options: Options,
-) -> Result<(), Error> {
+pub(crate) async fn run(app: Router, service: Service, options: Options) -> Result<(), Error> {
     shutdown::register_extension().await;
     let broken = Arc::new(Notify::new());
     let function = Function {
         app,
+        clock: service.engine().clock().clone(),
         service,
-        clock,
         options,
         broken: broken.clone(),
     };

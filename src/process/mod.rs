@@ -113,7 +113,7 @@ impl Process {
         mut stores: CheckedStores,
         mut options: Options,
     ) -> Self {
-        let url = stores.urls.main.clone();
+        let url = &stores.urls.main;
         options.mode = kind.mode();
         if url.bucket().is_none() {
             // A journal saves writes in a local folder, but would only slow down a store in memory.
@@ -130,8 +130,7 @@ impl Process {
         let tasks = process.tasks.get_mut();
         if let ProcessKind::Server { sweep_interval } = kind {
             if let Some(interval) = sweep_interval {
-                let sweeper =
-                    Sweeper::new(service.clone(), sweeper::Options::default()).for_store(&url);
+                let sweeper = Sweeper::new(service.clone(), sweeper::Options::default());
                 tasks.spawn(async move { sweeper.run(interval).await });
             }
             let stop = process.stop_deliveries.subscribe();

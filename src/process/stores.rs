@@ -227,14 +227,7 @@ struct UncheckedStore<'a> {
 }
 
 async fn connect<'a>(url: &'a StoreUrl, clock: &Clock) -> Result<UncheckedStore<'a>, BoxError> {
-    let mut options = match url.bucket() {
-        Some(_) => {
-            store::check_profile(None).await?;
-            S3Options::new(&store::sdk_config().await)
-        }
-        None => S3Options::default(),
-    };
-    options.clock = Some(clock.clone());
+    let options = s3_options(url, None, clock).await?;
     let store = Arc::new(Metered::new(store::open(url, &options)?));
     Ok(UncheckedStore {
         url,
@@ -243,6 +236,21 @@ async fn connect<'a>(url: &'a StoreUrl, clock: &Clock) -> Result<UncheckedStore<
         store,
         clock: clock.clone(),
     })
+}
+
+/// The credentials, region and endpoint for a URL, from an AWS profile or else the environment. Responses set the clock.
+pub(crate) async fn s3_options(
+    url: &StoreUrl,
+    profile: Option<&str>,
+    clock: &Clock,
+) -> Result<S3Options, BoxError> {
+    let mut options = S3Options::default();
+    if url.bucket().is_some() {
+        store::check_profile(profile).await?;
+        options = S3Options::new(&store::profile_config(profile).await);
+    }
+    options.clock = Some(clock.clone());
+    Ok(options)
 }
 
 impl UncheckedStore<'_> {

@@ -13,7 +13,7 @@ use crate::engine::Engine;
 use crate::runtime::backoff::Backoff;
 use crate::service::error::{Error, Result};
 use crate::storage::key::NEVER_DUE;
-use crate::store::Store;
+use crate::store::{Store, StoreUrl};
 use crate::types::config::StorageClass;
 use crate::types::error::describe;
 use crate::types::time::Deadline;
@@ -23,6 +23,9 @@ pub(crate) struct Context {
     pub(super) engine: Engine,
     /// The store for tokens, containers and other small objects. It hedges the reads of clients.
     pub(super) store: Arc<dyn Store>,
+    /// URLs of the main store and the express store. The store of a test has none.
+    pub(super) store_url: Option<StoreUrl>,
+    pub(super) express_url: Option<StoreUrl>,
     /// Storage class of streams whose configuration names none.
     pub(super) default_storage_class: StorageClass,
     /// Whether streams of class `express` are accepted.

@@ -60,7 +60,6 @@ use crate::service::context::Context;
 use crate::service::details::Details;
 use crate::service::durable::DurableStreams;
 use crate::service::events::Events;
-use crate::service::events::erasure::VersioningCheck;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::Containers;
@@ -130,7 +129,6 @@ struct Parts {
     lifecycle: Arc<Lifecycle>,
     tokens: Arc<AccessTokens>,
     readiness: Arc<Readiness>,
-    versioning: Arc<VersioningCheck>,
     usage: Arc<Usage>,
     basins: Arc<Basins>,
     feeds: Feeds,
@@ -162,6 +160,8 @@ impl Service {
         let context = Arc::new(Context {
             store: engine.hedged_store_of(INTERNAL),
             engine,
+            store_url,
+            express_url,
             default_storage_class,
             accepts_express,
             tasks,
@@ -174,7 +174,6 @@ impl Service {
         let parts = Parts {
             tokens: Arc::new(AccessTokens::new(context.clone())),
             readiness: Arc::new(Readiness::new(context.clone())),
-            versioning: Arc::new(VersioningCheck::new(store_url.clone(), express_url)),
             usage: Arc::new(Usage::new(
                 context.clone(),
                 containers.clone(),
@@ -189,7 +188,6 @@ impl Service {
                 feeds.clone(),
                 durable.clone(),
                 deliveries,
-                store_url,
             ),
             context,
             containers,
@@ -215,7 +213,6 @@ impl Service {
             lifecycle: own.lifecycle.clone(),
             tokens: own.tokens.clone(),
             readiness: own.readiness.clone(),
-            versioning: own.versioning.clone(),
             usage: own.usage.clone(),
             basins: own.basins.clone(),
             events: Events(streams.clone()),
@@ -277,6 +274,10 @@ impl Service {
         self.parts.context.engine.options().has_express_store
     }
 
+    pub(crate) fn store_url(&self) -> Option<&StoreUrl> {
+        self.parts.context.store_url.as_ref()
+    }
+
     /// Whether this service refuses all changes.
     pub(crate) fn is_read_only(&self) -> bool {
         self.parts.context.engine.is_read_only()
@@ -292,7 +293,6 @@ impl Service {
     #[must_use]
     pub fn erasures(&self) -> Erasures<'_> {
         Erasures {
-            versioning: &self.parts.versioning,
             context: &self.parts.context,
             feeds: &self.parts.feeds,
             streams: &self.parts.streams,

@@ -59,7 +59,7 @@ use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::{SWEEP_LAST_SUCCESS, SWEEPS};
 use crate::service::Service;
 use crate::storage::format::{manifest::Manifest, manifest_limits::ManifestLimits};
-use crate::store::{BoundedStore, BulkStore, Purpose, StoreUrl};
+use crate::store::{BoundedStore, BulkStore, Purpose};
 use crate::sweeper::permits::{CleanupLocks, MemoryPermit};
 use crate::sweeper::sweep::Sweep;
 use crate::types::error::describe;
@@ -124,6 +124,10 @@ impl Sweeper {
     pub fn new(service: Service, options: Options) -> Self {
         let store = Arc::new(BulkStore(service.engine().store().clone()));
         let clock = service.engine().clock().clone();
+        // Only a general purpose bucket gets lifecycle rules from `leat setup`. Elsewhere, the sweeper does their work on the inboxes.
+        let url = service.store_url();
+        let has_lifecycle_rules =
+            url.is_none_or(|url| url.bucket().is_some() && !url.is_directory_bucket());
         Self {
             store: Arc::new(BoundedStore::new(store, REQUESTS_MAX)),
             service,
@@ -132,16 +136,7 @@ impl Sweeper {
             large_visits: Semaphore::new(CONCURRENT_LARGE_VISITS),
             large_copies: Semaphore::new(CONCURRENT_LARGE_COPIES),
             cleanups: CleanupLocks::default(),
-            has_lifecycle_rules: true,
-        }
-    }
-
-    /// Adapts the sweeper to the kind of its main store. Only a general purpose bucket gets lifecycle rules from
-    /// `leat setup`, so in any other store the sweeper does their work on the inboxes.
-    pub(crate) fn for_store(self, main: &StoreUrl) -> Self {
-        Self {
-            has_lifecycle_rules: main.bucket().is_some() && !main.is_directory_bucket(),
-            ..self
+            has_lifecycle_rules,
         }
     }
 

@@ -128,14 +128,7 @@ async fn connect(
     BackupConfig { url, profile, .. }: &BackupConfig,
     clock: &Clock,
 ) -> Result<(Arc<dyn Store>, Option<String>), BoxError> {
-    let mut options = match url.bucket() {
-        Some(_) => {
-            store::check_profile(profile.as_deref()).await?;
-            S3Options::new(&store::profile_config(profile.as_deref()).await)
-        }
-        None => S3Options::default(),
-    };
-    options.clock = Some(clock.clone());
+    let mut options = stores::s3_options(url, profile.as_deref(), clock).await?;
     let client = |options: &S3Options| {
         store::open(url, options)
             .map(|store| Retrying::without_timeouts(Arc::new(Metered::new(store))))

@@ -32,9 +32,8 @@ async fn run(config: LambdaConfig, traces: Option<Traces>) -> Outcome {
         .filter(|_| function.is_delivery_function);
     let (process, options) = start(ProcessKind::Function, function).boxed_local().await?;
     let service = process.service.clone();
-    let clock = options.clock.clone();
     if let Some(queue) = own_queue {
-        let deliveries = lambda::run_deliveries(service, queue, clock, &metrics);
+        let deliveries = lambda::run_deliveries(service, queue, &metrics);
         Priority::Background.scope(deliveries.boxed_local()).await?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -45,7 +44,7 @@ async fn run(config: LambdaConfig, traces: Option<Traces>) -> Outcome {
         metrics,
         traces: traces.clone(),
     };
-    let outcome = lambda::run(app, service, clock, options).await;
+    let outcome = lambda::run(app, service, options).await;
     if let Some(traces) = traces {
         traces.flush().await;
     }

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, io::Write, process::ExitCode};
 
-use futures::FutureExt;
+use futures::TryFutureExt;
 
 use crate::backup::{Backup, Selection, Untrim};
 use crate::cli::common::job::{Job, mode_of};
@@ -14,7 +14,7 @@ use crate::cli::repair::flags::{RepairArgs, RepairConfig};
 use crate::cli::repair::{Missing, Plan, Renewal, Repairer, Summary, untrim};
 use crate::cli::{backup::location, common::output::Stdout, inspect};
 use crate::process::command::{open_for_command, open_mode, transfer_options};
-use crate::process::{BoxError, Checker, Stores};
+use crate::process::{BoxError, Checker};
 use crate::runtime::question::confirm;
 use crate::serve::raise_file_limit;
 use crate::storage::damage::damaged::SET_ASIDE;
@@ -25,23 +25,21 @@ use crate::types::{display::count, error::ErrorWithCause, error::describe, time:
 const PLANS_MAX: usize = 12;
 
 pub(crate) fn job(args: RepairArgs, checker: &mut Checker<'_>) -> Job {
-    let (config, common) = args.check(checker);
-    let (stores, log) = common.check(checker);
+    let (config, log) = args.check(checker);
     let mode = mode_of(config.dry_run);
-    let run = async move { run(config, &stores).await.map(|()| ExitCode::SUCCESS) };
-    Job::command(log, mode, run)
+    Job::command(log, mode, run(config).map_ok(|()| ExitCode::SUCCESS))
 }
 
 /// Runs the command. It fails if the last verification has found a problem, or if a stream lacks saved records.
-async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
+async fn run(config: RepairConfig) -> Result<(), BoxError> {
     // The store and the backup can have hundreds of connections together.
     raise_file_limit();
     if let Some(request) = config.untrim.clone() {
-        let (backup, warning) = open_backup(&config, stores, &Clock::system()).await?;
+        let (backup, warning) = open_backup(&config, &Clock::system()).await?;
         let request = Untrim { backup, ..request };
-        return Box::pin(untrim::run(request, &warning, &config, stores)).await;
+        return untrim::run(request, &warning, &config).await;
     }
-    let (checked, _) = open_for_command(stores, open_mode(config.dry_run)).await?;
+    let (checked, _) = open_for_command(&config.stores, open_mode(config.dry_run)).await?;
     let clock = checked.clock;
     let mut repairer =
         Repairer::new(checked.combined, clock.clone(), transfer_options()).with_progress();
@@ -50,12 +48,12 @@ async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
     {
         return accept_feed(&repairer, basin).await;
     }
-    let (backup, warning) = open_backup(&config, stores, &clock).await?;
+    let (backup, warning) = open_backup(&config, &clock).await?;
     if let Some(backup) = backup {
         repairer = repairer.with_backup(backup);
         Box::pin(repairer.check_backup()).await?;
     }
-    let repaired = Box::pin(repair_scope(&repairer, &config, stores, &warning)).await;
+    let repaired = repair_scope(&repairer, &config, &warning).await;
     let last = repaired.map_err(|error| {
         if config.new_history && !config.dry_run {
             format!("no history was begun: {}", describe(&*error)).into()
@@ -70,7 +68,7 @@ async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
         begin_histories(&repairer, &config).await?;
     } else {
         drop_states(&repairer, &config).await?;
-        compare(&repairer, &config, stores, last.as_ref()).await?;
+        compare(&repairer, &config, last.as_ref()).await?;
     }
     if last.is_some_and(|last| !last.is_empty()) {
         return Err("the streams are intact, but a subscription or token is not".into());
@@ -81,15 +79,14 @@ async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
 /// Opens the backup of `--from`, if there is one. Also returns the warning that follows each plan, which is usually empty.
 async fn open_backup(
     config: &RepairConfig,
-    stores: &Stores,
     clock: &Clock,
 ) -> Result<(Option<Backup>, String), BoxError> {
     let Some(from) = &config.backup else {
         return Ok((None, String::new()));
     };
-    let backup = Box::pin(location::open(from, clock)).await?;
-    let own_url = stores.main.without_links();
-    let other = Box::pin(location::other_location(&backup, &own_url)).await?;
+    let backup = location::open(from, clock).await?;
+    let own_url = config.stores.main.without_links();
+    let other = location::other_location(&backup, &own_url).await?;
     let warning = other.map(|(_, url)| {
         format!(
             "WARNING: this is the backup of `{url}`, which has the same id. If both stores were in use after one was \
@@ -103,7 +100,6 @@ async fn open_backup(
 async fn compare(
     repairer: &Repairer,
     config: &RepairConfig,
-    stores: &Stores,
     last: Option<&Plan>,
 ) -> Result<(), BoxError> {
     let selection = match (config.container.clone(), config.stream.clone()) {
@@ -117,8 +113,8 @@ async fn compare(
     })?;
     let from = config.backup.as_ref();
     let url = from.map(|from| from.url.to_string()).unwrap_or_default();
-    let mut options = vec!["--store".to_owned(), stores.main.to_string()];
-    if let Some(express) = stores.separate_express() {
+    let mut options = vec!["--store".to_owned(), config.stores.main.to_string()];
+    if let Some(express) = config.stores.separate_express() {
         options.extend(["--express-store".to_owned(), express.to_string()]);
     }
     if let Some(profile) = from.and_then(|from| from.profile.clone()) {
@@ -202,7 +198,6 @@ async fn begin_histories(repairer: &Repairer, config: &RepairConfig) -> Result<(
 async fn repair_scope(
     repairer: &Repairer,
     config: &RepairConfig,
-    stores: &Stores,
     warning: &str,
 ) -> Result<Option<Plan>, BoxError> {
     let stream = config.stream.as_ref();
@@ -210,7 +205,7 @@ async fn repair_scope(
     let last = match Box::pin(repair(repairer, config, stream, warning, &mut moved)).await {
         Err(error) if is_not_found(&error) && !config.new_history => {
             // The backup may have what the store has lost without a trace.
-            compare(repairer, config, stores, None).await?;
+            compare(repairer, config, None).await?;
             return Err(error);
         }
         last => last?,

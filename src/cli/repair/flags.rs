@@ -7,8 +7,8 @@ use clap::Args;
 
 use crate::backup::{Gaps, Untrim};
 use crate::cli::backup::flags::{Action, BackupConfig, backup_url};
-use crate::cli::common::flags::{CommonArgs, check_container, check_stream};
-use crate::process::Checker;
+use crate::cli::common::flags::{CommonArgs, LogConfig, check_container, check_stream};
+use crate::process::{Checker, Stores};
 use crate::runtime::telemetry::OutputFormat;
 use crate::types::name::{ContainerName, StreamName};
 
@@ -82,6 +82,7 @@ pub(crate) struct RepairArgs {
 /// Settings of `leat repair`.
 #[derive(Debug)]
 pub(crate) struct RepairConfig {
+    pub(crate) stores: Stores,
     pub(crate) container: Option<ContainerName>,
     pub(crate) stream: Option<StreamName>,
     /// The backup that has the lost data. It is only read, as for a listing.
@@ -95,7 +96,7 @@ pub(crate) struct RepairConfig {
 }
 
 impl RepairArgs {
-    pub(crate) fn check(self, checker: &mut Checker<'_>) -> (RepairConfig, CommonArgs) {
+    pub(crate) fn check(self, checker: &mut Checker<'_>) -> (RepairConfig, LogConfig) {
         let container = check_container(checker, self.container.as_deref(), self.bucket);
         let stream = check_stream(checker, self.stream.as_deref());
         let untrim = match (self.untrim, &container, &stream) {
@@ -112,21 +113,24 @@ impl RepairArgs {
             }),
             _ => None,
         };
+        let backup = self.from.map(|url| BackupConfig {
+            url: backup_url(checker, "--from", &url),
+            profile: self.backup_profile,
+            format: OutputFormat::Text,
+            action: Action::List,
+        });
+        let (stores, log) = self.common.check(checker);
         let config = RepairConfig {
+            stores,
             container,
             stream,
             untrim,
-            backup: self.from.map(|url| BackupConfig {
-                url: backup_url(checker, "--from", &url),
-                profile: self.backup_profile,
-                format: OutputFormat::Text,
-                action: Action::List,
-            }),
+            backup,
             new_history: self.new_history,
             accept_feed: self.accept_feed,
             dry_run: self.dry_run,
             yes: self.yes,
         };
-        (config, self.common)
+        (config, log)
     }
 }

@@ -11,7 +11,7 @@ use crate::backup::{Error, Mode, Untrim, Untrimmed};
 use crate::cli::backup::service;
 use crate::cli::common::output::Stdout;
 use crate::cli::repair::flags::RepairConfig;
-use crate::process::{BoxError, Stores};
+use crate::process::BoxError;
 use crate::runtime::{progress::Progress, question::confirm};
 use crate::storage::startup::OpenMode;
 use crate::types::error::ErrorWithCause;
@@ -21,10 +21,9 @@ pub(super) async fn run(
     request: Untrim,
     warning: &str,
     config: &RepairConfig,
-    stores: &Stores,
 ) -> Result<(), BoxError> {
     let out = &mut Stdout;
-    let current = service(stores, OpenMode::ReadOnly).await?;
+    let current = service(&config.stores, OpenMode::ReadOnly).await?;
     let mut plan = None;
     // A plan reads all sources. Unless somebody needs it, the records that the store still holds are saved first.
     if config.dry_run || !config.yes {
@@ -48,7 +47,7 @@ pub(super) async fn run(
         _ => write!(out, "{warning}")?,
     }
 
-    let target = service(stores, OpenMode::ReuseProbe).await?;
+    let target = service(&config.stores, OpenMode::ReuseProbe).await?;
     let progress = match plan.as_ref().map(Untrimmed::returned) {
         Some(returned) => Progress::show_of("Untrimming", returned.end - returned.start, "records"),
         None => Progress::show("Untrimming", "records"),

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
+use crate::service::context::Context;
 use crate::service::subscriptions::ProcessState;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::storage::format::subscription::{ENTRIES, Settings};
@@ -66,7 +67,7 @@ impl Origin {
 /// Compares the URL at which a process uses its store with the recorded one.
 #[derive(Clone, Copy)]
 pub(super) struct CopyCheck<'a> {
-    pub(super) store: &'a dyn Store,
+    pub(super) context: &'a Context,
     pub(super) state: &'a ProcessState,
 }
 
@@ -74,9 +75,12 @@ impl CopyCheck<'_> {
     /// Fails if a subscription with these settings must not be delivered, because the store may be a copy. A handler in
     /// the process belongs to whoever has opened the copy, so it always passes.
     pub(super) async fn check(self, settings: &Settings) -> Result<()> {
-        let Self { store, state } = self;
-        let is_needed = !settings.is_for_handler() && !state.is_no_copy.load(Ordering::Relaxed);
-        let Some(url) = state.store_url.as_ref().filter(|_| is_needed) else {
+        let Self { context, state } = self;
+        let store = context.store();
+        // A read-only server may serve a replica, whose original delivers the subscriptions.
+        let is_exempt = settings.is_for_handler() || context.engine.is_read_only();
+        let is_needed = !is_exempt && !state.is_no_copy.load(Ordering::Relaxed);
+        let Some(url) = context.store_url.as_ref().filter(|_| is_needed) else {
             return Ok(());
         };
         match load(store).await? {
@@ -99,7 +103,7 @@ impl CopyCheck<'_> {
 
     /// Whether this is a function without a delivery queue, and no server or delivery function has used the store.
     pub(super) async fn lacks_deliverer(self) -> Result<bool> {
-        Ok(self.is_without_queue() && load(self.store).await?.is_none())
+        Ok(self.is_without_queue() && load(self.context.store()).await?.is_none())
     }
 }
 

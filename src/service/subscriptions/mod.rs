@@ -105,7 +105,7 @@ use crate::service::subscriptions::worst::WorstSubscriptions;
 use crate::storage::format::basin::BasinRecord;
 pub(crate) use crate::storage::format::subscription::{Delivery, Settings, Subscription, Topic};
 use crate::storage::header_fields::feed_role::parked_name;
-use crate::store::{ETag, SharedWork, StoreUrl};
+use crate::store::{ETag, SharedWork};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::ContainerName;
 pub(crate) use crate::types::subscription::TIMEOUT_MS_MAX;
@@ -168,8 +168,7 @@ struct ProcessState {
     allowed_queues: Vec<String>,
     webhooks: SetOnce<Arc<dyn Webhooks>>,
     url_check: Option<Arc<dyn Webhooks>>,
-    /// The URL that [`CopyCheck`] compares with the recorded one, and whether the store has passed that check.
-    store_url: Option<StoreUrl>,
+    /// Whether the store has passed the [`CopyCheck`].
     is_no_copy: AtomicBool,
     /// Time by which the calls of a server that stops must end.
     calls_end: SetOnce<Deadline>,
@@ -198,15 +197,13 @@ struct ProcessState {
 }
 
 impl ProcessState {
-    fn new(context: &Context, options: DeliveryOptions, store_url: Option<StoreUrl>) -> Self {
+    fn new(context: &Context, options: DeliveryOptions) -> Self {
         Self {
             role: options.role,
             queue: options.queue.map(OnceLock::from).unwrap_or_default(),
             allowed_queues: options.allowed_queues,
             webhooks: SetOnce::new_with(options.webhooks),
             url_check: options.url_check,
-            // A read-only server may serve a replica, whose original delivers the subscriptions.
-            store_url: store_url.filter(|_| !context.engine.is_read_only()),
             is_no_copy: AtomicBool::new(false),
             calls_end: SetOnce::new(),
             followed_streams: FollowedStreams::default(),
@@ -246,12 +243,11 @@ impl Subscriptions {
         feeds: Feeds,
         durable: DurableStreams,
         options: DeliveryOptions,
-        store_url: Option<StoreUrl>,
     ) -> Self {
         let context = lifecycle.context.clone();
         let containers = lifecycle.containers.clone();
         Self {
-            shared: Arc::new(ProcessState::new(&context, options, store_url)),
+            shared: Arc::new(ProcessState::new(&context, options)),
             context,
             containers,
             feeds,
@@ -315,7 +311,7 @@ impl Subscriptions {
 
     fn copy_check(&self) -> CopyCheck<'_> {
         CopyCheck {
-            store: self.context.store(),
+            context: &self.context,
             state: &self.shared,
         }
     }

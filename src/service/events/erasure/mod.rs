@@ -18,7 +18,6 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use stages::load_unless_lost;
 pub(crate) use stages::{Mode, Stages};
-pub(crate) use versioning::VersioningCheck;
 
 use crate::engine::{Eraser, ManifestVersion, Stream, Task};
 use crate::runtime::freeze::Stopwatch;
@@ -58,7 +57,6 @@ pub struct Erasures<'a> {
     pub(in crate::service) context: &'a Context,
     pub(in crate::service) feeds: &'a Feeds,
     pub(in crate::service) streams: &'a Streams,
-    pub(in crate::service) versioning: &'a VersioningCheck,
 }
 
 impl<'a> Erasures<'a> {
@@ -94,7 +92,7 @@ impl<'a> Erasures<'a> {
     /// Passes on the result of an erasure, unless it is complete although the bucket keeps old versions.
     async fn confirm(self, erased: Erased) -> Result<Erased> {
         if erased.is_complete {
-            self.versioning.run(self.context).boxed().await?;
+            versioning::check_versioning(self.context).boxed().await?;
         }
         Ok(erased)
     }

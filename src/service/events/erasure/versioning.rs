@@ -15,33 +15,26 @@ use crate::storage::key;
 use crate::store::{Hazards, PROBE_PREFIX, StoreUrl, UnsafeBucket};
 use crate::types::id::random_hex;
 
-/// The buckets of a store that can have versioning, each with the prefix of the keys that lead to it.
-#[derive(Debug)]
-pub(crate) struct VersioningCheck(Vec<(StoreUrl, &'static str)>);
-
-impl VersioningCheck {
-    pub(crate) fn new(main: Option<StoreUrl>, express: Option<StoreUrl>) -> Self {
-        let buckets = [(main, ""), (express, key::EXPRESS)]
-            .into_iter()
-            .filter_map(|(url, prefix)| Some((url?, prefix)))
-            .filter(|(url, _)| url.bucket().is_some() && !url.is_directory_bucket());
-        Self(buckets.collect())
-    }
-
-    /// Fails if old versions in a bucket keep what an erasure has just removed, or if that is unknown.
-    pub(super) async fn run(&self, context: &Context) -> Result<()> {
-        for (url, prefix) in &self.0 {
-            let key = format!("{prefix}{PROBE_PREFIX}{}", random_hex());
-            let found = Hazards::find_versioning_by_write(context.store(), url, &key)
-                .boxed()
-                .await;
-            context.remove_unused(&key).await;
-            if let Some(setting) = found.map_err(|error| unchecked(error.into()))? {
-                return Err(keeps_versions(setting));
-            }
+/// Fails if old versions in a bucket keep what an erasure has just removed, or if that is unknown.
+pub(super) async fn check_versioning(context: &Context) -> Result<()> {
+    let can_have_versions = |url: &&StoreUrl| url.bucket().is_some() && !url.is_directory_bucket();
+    for (url, prefix) in [
+        (&context.store_url, ""),
+        (&context.express_url, key::EXPRESS),
+    ] {
+        let Some(url) = url.as_ref().filter(can_have_versions) else {
+            continue;
+        };
+        let key = format!("{prefix}{PROBE_PREFIX}{}", random_hex());
+        let found = Hazards::find_versioning_by_write(context.store(), url, &key)
+            .boxed()
+            .await;
+        context.remove_unused(&key).await;
+        if let Some(setting) = found.map_err(|error| unchecked(error.into()))? {
+            return Err(keeps_versions(setting));
         }
-        Ok(())
     }
+    Ok(())
 }
 
 /// The error for a client. Only its source, which goes to the log, names the bucket.
