@@ -9,6 +9,7 @@ pub(crate) mod cpu;
 pub mod memory;
 pub(crate) mod notice;
 pub(crate) mod pool;
+pub(crate) mod priority;
 pub mod progress;
 pub(crate) mod question;
 pub(crate) mod request_memory;
@@ -18,5 +19,5 @@ pub(crate) mod text_input;
 pub(crate) mod timeout;
 
 pub(crate) use leat_events::runtime::{
-    backoff, beside, crypto, executable, freeze, invocation_time, priority, proxy, task,
+    backoff, beside, crypto, executable, freeze, invocation_time, proxy, task,
 };

@@ -30,7 +30,7 @@ use crate::library::event_error::{EventError, EventResult};
 use crate::library::folding::{Bounds, FoldPlan, FoldState, Folding, turn_key};
 use crate::library::model::{Model, Part, Provisional, matches};
 use crate::runtime::backoff::Delays;
-use crate::runtime::priority::Priority;
+use crate::runtime::task::in_operation;
 use crate::types::event::{
     Appended, Condition, Declined, EventPage, EventRead, NewEvent, StoredEvent,
 };
@@ -135,7 +135,7 @@ impl<'a, S> Command<'a, S> {
         };
         let mut delays = DELAYS;
         loop {
-            let parts = Priority::inherit(self.fold(bounds)).await?;
+            let parts = in_operation(self.fold(bounds)).await?;
             let events = next_position(&parts);
             if let Some(after) = last.filter(|last| *last >= events) {
                 return Err(Declined::BeyondEnd { after, events }.into());
@@ -178,7 +178,7 @@ impl<'a, S> Command<'a, S> {
                 Duration::ZERO
             };
             needs_current_state = true;
-            let conflict = match Priority::inherit(self.attempt(turn, max_age, &mut decide)).await {
+            let conflict = match in_operation(self.attempt(turn, max_age, &mut decide)).await {
                 Ok(DecisionOutcome::Stored(decided)) => return Ok(Ok(Some(decided))),
                 Ok(DecisionOutcome::Refused(error)) => return Ok(error.map_or(Ok(None), Err)),
                 Ok(DecisionOutcome::RefusedOnOldState) => continue,

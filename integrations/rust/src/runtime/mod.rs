@@ -8,6 +8,5 @@ pub mod crypto;
 pub mod executable;
 pub mod freeze;
 pub mod invocation_time;
-pub mod priority;
 pub mod proxy;
 pub mod task;

@@ -5,13 +5,34 @@
 //! that is put aside unfinished must run in a task.
 //!
 //! These tasks are aborted when their caller drops its future, so they do not outlive the invocation of a function. They
-//! inherit the caller's tracing span and [`Priority`]. See "Futures that nobody polls" in `docs/design/requests.md`.
+//! inherit the caller's tracing span and [`Operation`]. See "Futures that nobody polls" in `docs/design/requests.md`.
+
+use std::sync::{Arc, atomic::AtomicI8};
 
 use futures::future::poll_immediate;
+use tokio::{sync::Notify, task::futures::TaskLocalFuture};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
-use crate::runtime::priority::Priority;
+tokio::task_local! {
+    /// The operation for which the running task works.
+    pub static OPERATION: Arc<Operation>;
+}
+
+/// What all tasks of one operation share, such as the read and the append of a command. Only a store in the same
+/// process uses it, for the priority of its requests.
+#[derive(Debug, Default)]
+pub struct Operation {
+    /// The lower the rank, the more urgent the operation.
+    pub rank: AtomicI8,
+    /// Notified when the operation becomes more urgent.
+    pub raised: Notify,
+}
+
+/// Makes a future a part of the current operation, even if it is spawned. Outside any operation, it is a new one.
+pub fn in_operation<F: Future>(work: F) -> TaskLocalFuture<Arc<Operation>, F> {
+    OPERATION.scope(OPERATION.try_with(Clone::clone).unwrap_or_default(), work)
+}
 
 /// Runs `work`, which goes on even if the caller stops polling. Only work that has to wait costs a task.
 pub fn keep_polling<T: Send + 'static>(
@@ -31,7 +52,7 @@ pub fn keep_polling<T: Send + 'static>(
 pub fn spawned<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> impl Future<Output = T> + Send + 'static {
-    let work = Priority::inherit(work.in_current_span());
+    let work = in_operation(work.in_current_span());
     output_of(AbortOnDropHandle::new(tokio::spawn(work)))
 }
 

@@ -3,23 +3,21 @@
 //! Only the top layers know whom a request serves, and only the limiter of the S3 store needs to know. So the priority
 //! is a task-local value. It has no effect while the store is healthy. See `docs/design/throttling.md`.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::SeqCst};
 
-use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::task::futures::TaskLocalFuture;
 
 use crate::runtime::beside::beside;
+use crate::runtime::task::{OPERATION, Operation, in_operation};
 
-tokio::task_local! {
-    static PRIORITY: SharedPriority;
-}
+type Scoped<F> = TaskLocalFuture<Arc<Operation>, F>;
 
-/// Whom the store requests of a task serve, from the most urgent to the least.
+/// Whom the store requests of a task serve, from the most urgent to the least. Its number is the rank of an
+/// [`Operation`], which is 0 at first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Priority {
+pub(crate) enum Priority {
     /// A commit whose first PUT has decided nothing. If it failed now, its outcome would stay unknown.
-    Deciding,
+    Deciding = -3,
     /// A client's operation that has already had a turn. If it failed now, that turn would be wasted.
     Admitted,
     /// Background work while it holds a lock that clients need. It shares the queue of admitted operations.
@@ -35,18 +33,18 @@ pub enum Priority {
 
 impl Priority {
     /// Gives this priority to the requests of a future, but not to those of the tasks that it spawns.
-    pub fn scope<F: Future>(self, work: F) -> TaskLocalFuture<SharedPriority, F> {
+    pub(crate) fn scope<F: Future>(self, work: F) -> Scoped<F> {
         SharedPriority::new(self).scope(work)
     }
 
-    /// Makes a future a part of the current operation, even if it is spawned. Outside any scope, it is a new operation.
-    pub fn inherit<F: Future>(work: F) -> TaskLocalFuture<SharedPriority, F> {
-        PRIORITY.scope(PRIORITY.try_with(Clone::clone).unwrap_or_default(), work)
+    /// Makes a future a part of the current operation: see [`in_operation`].
+    pub(crate) fn inherit<F: Future>(work: F) -> Scoped<F> {
+        in_operation(work)
     }
 
     /// Runs a short step that holds a lock which clients need, or is part of a commit. With a low priority, it would make
     /// them wait (priority inversion), or miss its deadline.
-    pub fn under_lock<F: Future>(step: F) -> TaskLocalFuture<SharedPriority, F> {
+    pub(crate) fn under_lock<F: Future>(step: F) -> Scoped<F> {
         if Self::of_task().serves_client() {
             Self::inherit(step)
         } else {
@@ -55,25 +53,44 @@ impl Priority {
     }
 
     /// The priority of the running task, or the default if it has none.
-    pub fn of_task() -> Self {
-        PRIORITY.try_with(SharedPriority::get).unwrap_or_default()
+    pub(crate) fn of_task() -> Self {
+        let priority = OPERATION.try_with(|operation| Self::of(operation));
+        priority.unwrap_or_default()
+    }
+
+    fn of(operation: &Operation) -> Self {
+        match operation.rank.load(SeqCst) {
+            ..=-3 => Self::Deciding,
+            -2 => Self::Admitted,
+            -1 => Self::Blocking,
+            0 => Self::New,
+            1 => Self::Background,
+            2.. => Self::Bulk,
+        }
+    }
+
+    /// Makes an operation at least this urgent.
+    fn give_to(self, operation: &Operation) {
+        if operation.rank.fetch_min(self as i8, SeqCst) > self as i8 {
+            operation.raised.notify_waiters();
+        }
     }
 
     /// Raises the current scope from [`Self::New`] to [`Self::Admitted`]. Without a scope, each request is new.
-    pub fn admit_task() {
+    pub(crate) fn admit_task() {
         if Self::of_task() == Self::New {
-            let _ = PRIORITY.try_with(|priority| priority.raise(Self::Admitted));
+            let _ = OPERATION.try_with(|operation| Self::Admitted.give_to(operation));
         }
     }
 
     /// Completes when the current scope is more urgent than `former`.
-    pub async fn rise_above(former: Self) {
-        let Ok(current) = PRIORITY.try_with(Clone::clone) else {
+    pub(crate) async fn rise_above(former: Self) {
+        let Ok(current) = OPERATION.try_with(Clone::clone) else {
             return std::future::pending().await;
         };
         loop {
-            let raised = current.0.raised.notified();
-            if current.get() < former {
+            let raised = current.raised.notified();
+            if Self::of(&current) < former {
                 return;
             }
             raised.await;
@@ -81,12 +98,12 @@ impl Priority {
     }
 
     /// Waits for the work of other scopes, and makes them at least as urgent as the current one (priority inheritance).
-    pub async fn lend<F: Future>(to: &[SharedPriority], wait: F) -> F::Output {
+    pub(crate) async fn lend<F: Future>(to: &[SharedPriority], wait: F) -> F::Output {
         let keep_raising = async {
             loop {
                 let own = Self::of_task();
                 for other in to {
-                    other.raise(own);
+                    own.give_to(&other.0);
                 }
                 Self::rise_above(own).await;
             }
@@ -95,55 +112,55 @@ impl Priority {
     }
 
     /// Whether the work is the operation of a client.
-    pub fn serves_client(self) -> bool {
+    pub(crate) fn serves_client(self) -> bool {
         matches!(self, Self::Deciding | Self::Admitted | Self::New)
     }
 
     /// Whether no client waits for the work, not even behind a lock.
-    pub fn is_background(self) -> bool {
+    pub(crate) fn is_background(self) -> bool {
         self >= Self::Background
     }
 }
 
 /// The priority of one operation, which all its tasks share. It can only rise.
 #[derive(Clone, Debug, Default)]
-pub struct SharedPriority(Arc<PriorityCell>);
-
-#[derive(Debug, Default)]
-struct PriorityCell {
-    value: Mutex<Priority>,
-    raised: Notify,
-}
+pub(crate) struct SharedPriority(Arc<Operation>);
 
 impl SharedPriority {
     /// A shared priority with its initial value.
-    pub fn new(priority: Priority) -> Self {
-        Self(Arc::new(PriorityCell {
-            value: Mutex::new(priority),
-            raised: Notify::new(),
+    pub(crate) fn new(priority: Priority) -> Self {
+        Self(Arc::new(Operation {
+            rank: (priority as i8).into(),
+            ..Operation::default()
         }))
     }
 
     /// Makes a future a part of this operation.
-    pub fn scope<F: Future>(self, work: F) -> TaskLocalFuture<Self, F> {
-        PRIORITY.scope(self, work)
+    pub(crate) fn scope<F: Future>(self, work: F) -> Scoped<F> {
+        OPERATION.scope(self.0, work)
     }
 
     /// The present value, which others may have raised.
-    pub fn get(&self) -> Priority {
-        *self.0.value.lock()
+    pub(crate) fn get(&self) -> Priority {
+        Priority::of(&self.0)
     }
 
     /// Whether a future or another handle still has this priority.
-    pub fn is_in_use(&self) -> bool {
+    pub(crate) fn is_in_use(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
+}
 
-    fn raise(&self, priority: Priority) {
-        let mut value = self.0.value.lock();
-        if priority < *value {
-            *value = priority;
-            self.0.raised.notify_waiters();
+#[cfg(test)]
+mod tests {
+    use super::Priority::{Admitted, Background, Blocking, Bulk, Deciding, New};
+    use super::*;
+
+    #[test]
+    fn an_operation_keeps_its_priority_and_is_new_at_first() {
+        for priority in [Deciding, Admitted, Blocking, New, Background, Bulk] {
+            assert_eq!(SharedPriority::new(priority).get(), priority);
         }
+        assert_eq!(SharedPriority::default().get(), New);
     }
 }
