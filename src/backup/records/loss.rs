@@ -12,7 +12,6 @@
 //! with the store must check afterwards that the stream was not swept.
 
 use std::collections::{BTreeMap, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -29,7 +28,7 @@ use crate::storage::format::erasures::erased::{Form, is_accepted_loss};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::placeholder::{metered_bytes, placeholder};
-use crate::storage::format::record::StampedRecord;
+use crate::storage::format::record::{StampedRecord, content_hash};
 use crate::storage::format::subscription::parked_answer::without_answer;
 use crate::storage::format::{manifest::Manifest, subscription::Subscription};
 use crate::storage::{index_page::IndexWalk, subscriptions};
@@ -399,19 +398,9 @@ fn digest_after(
     let Some(changed) = change(&record.clone().at(0)) else {
         return digest(record);
     };
-    digest(&StampedRecord {
-        timestamp: record.timestamp,
-        headers: changed.headers,
-        body: changed.body,
-    })
+    content_hash(&changed.headers, &changed.body)
 }
 
 fn digest(record: &StampedRecord) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    for header in &record.headers {
-        header.name.hash(&mut hasher);
-        header.value.hash(&mut hasher);
-    }
-    record.body.hash(&mut hasher);
-    hasher.finish()
+    content_hash(&record.headers, &record.body)
 }

@@ -7,15 +7,13 @@
 //! that the record would have after an erasure. And a damaged record or a placeholder has no digest, so it matches anything.
 
 use std::collections::HashSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
 use crate::storage::format::erasures::erased::{Form, is_accepted_loss};
 use crate::storage::format::placeholder::is_placeholder;
+use crate::storage::format::record::{StampedRecord, content_hash};
 use crate::storage::format::subscription::parked_answer::without_answer;
-use crate::storage::format::{
-    index::Ref, manifest::Manifest, record::StampedRecord, salvage::Slot,
-};
+use crate::storage::format::{index::Ref, manifest::Manifest, salvage::Slot};
 use crate::types::erasure::ERASED;
 use crate::types::record::SequencedRecord;
 
@@ -45,6 +43,7 @@ impl Digest {
         if form == Form::Copies {
             record = without_answer(&record).unwrap_or(record);
         }
+        let hash = |record: &SequencedRecord| content_hash(&record.headers, &record.body);
         let content = hash(&record);
         Self {
             arrival_ms,
@@ -61,16 +60,6 @@ impl Digest {
                 || self.content == other.content_if_erased
                 || self.content_if_erased == other.content)
     }
-}
-
-fn hash(record: &SequencedRecord) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    for header in &record.headers {
-        header.name.hash(&mut hasher);
-        header.value.hash(&mut hasher);
-    }
-    record.body.hash(&mut hasher);
-    hasher.finish()
 }
 
 /// Pairs the records of two sequences that begin at the same position, and leaves out the pairs with an unknown record.

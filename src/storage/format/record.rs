@@ -11,6 +11,8 @@
 //! and report a truncated run or trailing bytes as damage. A decoded record keeps the whole buffer alive, so a caller
 //! that keeps few records of many should copy them.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
@@ -26,6 +28,17 @@ pub struct StampedRecord {
     pub(crate) headers: Vec<Header>,
     /// Body.
     pub body: Bytes,
+}
+
+/// Hashes the headers and the body of a record, to find its copies. The result is valid only within one process.
+pub(crate) fn content_hash(headers: &[Header], body: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for header in headers {
+        header.name.hash(&mut hasher);
+        header.value.hash(&mut hasher);
+    }
+    body.hash(&mut hasher);
+    hasher.finish()
 }
 
 impl StampedRecord {
