@@ -5,8 +5,6 @@
 
 use std::sync::Arc;
 
-use futures::FutureExt;
-
 use crate::backup::Backup;
 use crate::cli::backup::flags::{Action, BackupConfig};
 use crate::cli::setup;
@@ -38,12 +36,12 @@ pub(super) async fn open_to_save(
 ) -> Result<Backup, BoxError> {
     check_apart(config, stores).await?;
     let (store, region) = connect(config, clock).await?;
-    Box::pin(setup::check_kept(
+    setup::check_kept(
         &config.url,
         config.profile.as_deref(),
         region,
         &[GENERATIONS, OBJECTS],
-    ))
+    )
     .await?;
     let backup = Backup::new(store).with_progress();
     let url = stores.main.without_links();

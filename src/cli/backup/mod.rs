@@ -8,8 +8,6 @@ pub(super) mod location;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use futures::FutureExt;
-
 use crate::backup::{Backup, Expired, Mode};
 use crate::cli::backup::flags::{Action, BackupConfig, RestoreConfig, Settings};
 use crate::cli::backup::location::{check_apart, open, open_to_save};
@@ -56,7 +54,7 @@ async fn run(config: BackupConfig, stores: Stores) -> Outcome {
         } => {
             let source = service(stores, OpenMode::ReadOnly).await?;
             let backup = open_to_save(&config, stores, &clock).await?;
-            let backup = Box::pin(backup.probed()).await.map_err(|error| {
+            let backup = backup.probed().await.map_err(|error| {
                 ErrorWithCause::new(format!("cannot write to `{}`", config.url), error)
             })?;
             let backup = if *accepts_losses {
@@ -103,7 +101,7 @@ async fn run(config: BackupConfig, stores: Stores) -> Outcome {
         Action::Restore(settings) => {
             check_apart(&config, stores).await?;
             let backup = open(&config, &clock).await?;
-            return Box::pin(restore(&backup, settings, stores, format)).await;
+            return restore(&backup, settings, stores, format).await;
         }
     };
     Ok(exit_code(problems == 0))

@@ -108,7 +108,7 @@ async fn former_names(work: &Work<'_>, id: Incarnation) -> Result<Vec<ContainerN
     if names.is_empty()
         && let Some(backup) = work.backup
     {
-        names.extend(Box::pin(backup.container_name(id)).await?);
+        names.extend(backup.container_name(id).await?);
     }
     Ok(names)
 }
@@ -121,10 +121,10 @@ async fn write_record(
 ) -> Result<()> {
     let header = DocumentHeader::first(id, State::Live).restored();
     if let Some(backup) = work.backup
-        && let Some(saved) = Box::pin(backup.container(name, id)).await?
+        && let Some(saved) = backup.container(name, id).await?
     {
         let header = header.with_protection_of(saved.header());
-        return Box::pin(write_saved_record(work, saved, header, base)).await;
+        return write_saved_record(work, saved, header, base).await;
     }
     work.ignores_backup("it has no readable record of this name and incarnation");
     let created_at_ms = work.now_ms();

@@ -31,7 +31,7 @@ pub(super) async fn complete_from_store(
     // The chunk itself must not count as a source of its records.
     unreferenced.numbered.retain(|named| named.id != lost.id);
     let numbering = Numbering::load(writer, unreferenced, *lost, Vec::new());
-    let pieces = Box::pin(numbering).await?.lay_out();
+    let pieces = numbering.await?.lay_out();
     let mut is_guess = pieces.iter().any(|piece| piece.is_guess);
     let mut found = Vec::new();
     for piece in pieces {

@@ -51,7 +51,7 @@ async fn run(config: RepairConfig) -> Result<(), BoxError> {
     let (backup, warning) = open_backup(&config, &clock).await?;
     if let Some(backup) = backup {
         repairer = repairer.with_backup(backup);
-        Box::pin(repairer.check_backup()).await?;
+        repairer.check_backup().await?;
     }
     let repaired = repair_scope(&repairer, &config, &warning).await;
     let last = repaired.map_err(|error| {
@@ -202,7 +202,7 @@ async fn repair_scope(
 ) -> Result<Option<Plan>, BoxError> {
     let stream = config.stream.as_ref();
     let mut moved = BTreeSet::new();
-    let last = match Box::pin(repair(repairer, config, stream, warning, &mut moved)).await {
+    let last = match repair(repairer, config, stream, warning, &mut moved).await {
         Err(error) if is_not_found(&error) && !config.new_history => {
             // The backup may have what the store has lost without a trace.
             compare(repairer, config, None).await?;
@@ -212,7 +212,7 @@ async fn repair_scope(
     };
     if stream.is_some() {
         while let Some(name) = moved.pop_first() {
-            Box::pin(repair(repairer, config, Some(&name), warning, &mut moved)).await?;
+            repair(repairer, config, Some(&name), warning, &mut moved).await?;
         }
     }
     Ok(last)

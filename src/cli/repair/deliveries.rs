@@ -17,7 +17,7 @@ pub(super) async fn list_subscription(work: &mut Work<'_>, entry: &Entry) -> Res
     // Erasures have not found the subscription, whose stored response may quote their events (I-51).
     let deadline = Deadline::after(work.engine.options().write_timeout);
     let notice = note_erasure(work.store(), work.engine.latency(), entry, deadline);
-    if let ErasureNotice::TimedOut = Box::pin(notice).await? {
+    if let ErasureNotice::TimedOut = notice.await? {
         return Err(Error::Changed);
     }
     work.put(&entry.key(), Bytes::new()).await?;

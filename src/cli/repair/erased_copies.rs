@@ -48,7 +48,7 @@ pub(super) async fn find(
         let arrivals = copy.first_arrival_ms..=copy.last_arrival_ms;
         let mut suspects = Vec::new();
         for piece in rivals {
-            let slots = saved.erase(piece.span.base_seq, Box::pin(piece.read(writer)).await?);
+            let slots = saved.erase(piece.span.base_seq, piece.read(writer).await?);
             for (seq_num, slot) in piece.span.seq_nums().zip(slots) {
                 let Some(digest) = digest_of(stream, &slot) else {
                     continue;

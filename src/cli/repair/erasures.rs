@@ -181,7 +181,7 @@ pub(super) async fn repeat_all(service: &Service) -> ServiceResult<()> {
     let pending = StoredErasure::list_pending(&**service.engine().store()).await?;
     for mut stored in pending.erasures {
         // A failure is only logged, because its cause may be damage that a later plan repairs.
-        if let Err(error) = Box::pin(repeat(service, &mut stored)).await {
+        if let Err(error) = repeat(service, &mut stored).await {
             tracing::warn!(
                 error = describe(&error),
                 key = stored.key,

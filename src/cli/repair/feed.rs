@@ -67,13 +67,12 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
         if let Some(timers) = &mut document.progress.timers {
             timers.translate(|_| rebuilt.first_seq_num);
         }
-        Box::pin(service.subscriptions().manage().restore_subscription(
-            container,
-            &document.encode(),
-            Some(rebuilt.first_seq_num),
-        ))
-        .await
-        .map_err(|error| failed(error.into()))?;
+        service
+            .subscriptions()
+            .manage()
+            .restore_subscription(container, &document.encode(), Some(rebuilt.first_seq_num))
+            .await
+            .map_err(|error| failed(error.into()))?;
     }
     // Always start an event index: it is unknown whether the lost feed had one, and views need it.
     let started = service.feeds().start_index(container).await;
@@ -94,7 +93,7 @@ pub(super) async fn accept(engine: &Engine, container: &ContainerName) -> inspec
         return Ok(false);
     }
     let change = |now: &Manifest| with_completeness(now, Completeness::Complete);
-    Box::pin(stream.update(change)).await?;
+    stream.update(change).await?;
     Ok(true)
 }
 

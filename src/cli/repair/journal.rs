@@ -150,7 +150,7 @@ impl Journals {
         work: &Work<'_>,
         hash: &StreamHash,
     ) -> Result<Option<&JournalRecords>> {
-        let search_all = || Box::pin(self.search_all(work));
+        let search_all = || self.search_all(work);
         let found = self.found.get_or_try_init(search_all).await?;
         Ok(found.get(hash))
     }
@@ -254,7 +254,7 @@ pub(super) async fn detach(
     let journal = journals.damaged.get(&at.journal).ok_or(Error::Changed)?;
     let (survey, found) = journal
         .read
-        .get_or_try_init(|| Box::pin(journal.read(work, at.journal)))
+        .get_or_try_init(|| journal.read(work, at.journal))
         .await?;
     let base = load::<Manifest>(work.store(), identity).await?;
     let base = base.ok_or(Error::Changed)?;
@@ -271,8 +271,8 @@ pub(super) async fn detach(
     work.load_saved(&base.doc, Some(base.doc.header.history()))
         .await?;
     let mut writer = Writer::new(work, &base.doc);
-    Box::pin(append_newer(&mut writer, &mut next)).await?;
-    Box::pin(pending.append_to(&mut next, &mut writer)).await?;
+    append_newer(&mut writer, &mut next).await?;
+    pending.append_to(&mut next, &mut writer).await?;
     writer.shrink(&mut next).await?;
     let lost = writer.finish().await?.lost;
     let saved = next.log.next_seq_num - base.doc.log.next_seq_num - lost;

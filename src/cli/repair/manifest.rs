@@ -98,7 +98,7 @@ pub(super) async fn replace_stray(
             if list_all(work.store(), prefix).await?.is_empty() {
                 return list_again(work, &identity, id).await;
             }
-            return Box::pin(replace_damaged(work, journals, &identity)).await;
+            return replace_damaged(work, journals, &identity).await;
         }
         object = Some(destroyed);
     }
@@ -176,7 +176,7 @@ async fn restore(
     work.load_saved(&copy, Some(copy.header.history())).await?;
     if work.saved.is_some() {
         let mut writer = Writer::new(work, &copy);
-        Box::pin(append_newer(&mut writer, &mut lost.copy)).await?;
+        append_newer(&mut writer, &mut lost.copy).await?;
         writer.shrink(&mut lost.copy).await?;
         writer.finish().await?;
     }
@@ -230,7 +230,7 @@ pub(super) async fn replace_lost(
             }
             work.does(COMPLETE_DELETION);
         }
-        Some(_) if Box::pin(is_deleted(work, identity, entry)).await? => {
+        Some(_) if is_deleted(work, identity, entry).await? => {
             work.does(COMPLETE_DELETION);
         }
         Some(header) if header.state != State::Tombstone => {
@@ -278,7 +278,7 @@ async fn is_deleted(work: &Work<'_>, identity: &Identity, entry: &CatalogEntry) 
         return Ok(true);
     };
     let stream = Manifest::new(identity, None, entry, String::new());
-    let saved = Box::pin(backup.stream(container, &stream, None)).await?;
+    let saved = backup.stream(container, &stream, None).await?;
     let Some(alive) = saved.as_ref().and_then(|saved| saved.alive_after(noted_ms)) else {
         return Ok(true);
     };
@@ -387,7 +387,7 @@ async fn rebuild(
     found: &UnusableManifest<'_>,
     entry: &CatalogEntry,
 ) -> Result<()> {
-    if Box::pin(is_deleted(work, identity, entry)).await? {
+    if is_deleted(work, identity, entry).await? {
         work.does(COMPLETE_DELETION);
         work.loses("the list of its forks, so its name is free again; the forks stay");
         if work.may_commit()? {
@@ -433,9 +433,9 @@ async fn rebuild(
             work.load_saved(&version, Some(version.header.history()))
                 .await?;
             let mut writer = Writer::new(work, &version);
-            Box::pin(append_newer(&mut writer, &mut next)).await?;
+            append_newer(&mut writer, &mut next).await?;
             if let Some(pending) = pending {
-                Box::pin(pending.append_to(&mut next, &mut writer)).await?;
+                pending.append_to(&mut next, &mut writer).await?;
             }
             writer.shrink(&mut next).await?;
             writer.finish().await?;
@@ -443,7 +443,7 @@ async fn rebuild(
         }
         None => {
             let empty = Manifest::new(identity, found.intact.as_ref(), entry, String::new());
-            Box::pin(from_remains(work, empty, pending)).await?
+            from_remains(work, empty, pending).await?
         }
     };
     if next.log.next_seq_num == 0 && pending.is_none() && work.saved.is_none() {
@@ -486,7 +486,7 @@ async fn restart_index(work: &Work<'_>, identity: &Identity, rebuilt: &Manifest)
     {
         let stream = work.engine.stream(identity);
         stream.reload().await?;
-        Box::pin(StreamIndex(&stream).start()).await?;
+        StreamIndex(&stream).start().await?;
     }
     Ok(())
 }

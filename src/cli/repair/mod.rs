@@ -186,7 +186,12 @@ impl Repairer {
     /// Finds what the backup has of the selection, and the store lacks. Without a backup, that is nothing.
     pub(crate) async fn compare(&self, selection: &Selection) -> backup::Result<Comparison> {
         match &self.backup {
-            Some(backup) => Box::pin(backup.compare(&self.engine(), selection)).await,
+            Some(backup) => {
+                backup
+                    .compare(&self.engine(), selection)
+                    .boxed_local()
+                    .await
+            }
             None => Ok(Comparison::default()),
         }
     }

@@ -134,7 +134,7 @@ async fn upload(
             if let PieceOrigin::Damaged = piece.source {
                 work.set_aside(&writer.key(&piece.chunk)).await?;
             }
-            let mut slots = Box::pin(piece.read(writer)).await?;
+            let mut slots = piece.read(writer).await?;
             erased_copies::erase(writer.stream, erased, span.base_seq, &mut slots);
             writer.upload(span, slots).await
         }
@@ -183,7 +183,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
             .into_iter()
             .flatten()
         {
-            Box::pin(numbering.offer(&piece)).await?;
+            numbering.offer(&piece).await?;
         }
         let mut chunks: Vec<_> = numbering.unreferenced.chunks.values().copied().collect();
         chunks.retain(|Chunk { summary, .. }| {
@@ -193,7 +193,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         let known = numbering.stored.values().cloned().collect();
         let digests = &mut numbering.digests;
         let collect = Unnumbered::collect(numbering.writer, digests, chunks, known, &bounds);
-        numbering.unnumbered = Box::pin(collect).await?;
+        numbering.unnumbered = collect.await?;
         Ok(numbering)
     }
 
@@ -238,7 +238,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         }
         if disputed.is_empty() {
             for rival in rivals {
-                Box::pin(self.back_up(rival, &piece)).await?;
+                self.back_up(rival, &piece).await?;
             }
             self.stored.extend(parts);
             if piece.is_whole() {
@@ -442,13 +442,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
             ..
         } = self;
         numbered.retain(|id| !self.covered.contains(id));
-        let erased = Box::pin(erased_copies::find(
-            writer,
-            unreferenced,
-            &pieces,
-            &self.bounds,
-        ))
-        .await?;
+        let erased = erased_copies::find(writer, unreferenced, &pieces, &self.bounds).await?;
         for piece in &mut pieces {
             if piece.is_guess && writer.stream.is_feed() {
                 numbered.remove(&piece.chunk.id);
@@ -467,7 +461,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
                 writer.note_guess(&span, source.first_arrival_ms);
             }
         }
-        let uploads = stream::iter(&pieces).map(|piece| Box::pin(upload(writer, piece, &erased)));
+        let uploads = stream::iter(&pieces).map(|piece| upload(writer, piece, &erased));
         let uploads: Vec<_> = uploads.buffered(REQUESTS_AT_ONCE).try_collect().await?;
         let mut refs = Vec::new();
         for (piece, uploaded) in pieces.iter().zip(uploads) {

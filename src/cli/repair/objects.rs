@@ -44,12 +44,12 @@ pub(super) async fn replace(
         return Ok(());
     }
     for _ in 1..ATTEMPTS_MAX {
-        match Box::pin(try_replace(work, identity, damaged, flaw)).await {
+        match try_replace(work, identity, damaged, flaw).await {
             Err(Error::Changed) if work.may_commit().is_ok() => work.effect = Effect::default(),
             done => return done,
         }
     }
-    Box::pin(try_replace(work, identity, damaged, flaw)).await
+    try_replace(work, identity, damaged, flaw).await
 }
 
 async fn try_replace(
@@ -65,8 +65,8 @@ async fn try_replace(
         .await;
     work.load_saved(base, Some(base.header.history())).await?;
     let mut rewrite = Rewrite::new(Writer::new(work, base), damaged, flaw);
-    Box::pin(rewrite.replace_chunks()).await?;
-    let index = Box::pin(rewrite.index_of(base)).await?;
+    rewrite.replace_chunks().await?;
+    let index = rewrite.index_of(base).await?;
     if flaw == Flaw::Placeholders && index.replaced.is_empty() {
         let work = rewrite.writer.work;
         let why = work.backup_obstacle().or(work.effect.refusal.as_deref());
@@ -77,8 +77,8 @@ async fn try_replace(
         };
         return Ok(());
     }
-    let side_objects = Box::pin(rewrite.replace_side_objects()).await?;
-    let declared = Box::pin(rewrite.declare()).await?;
+    let side_objects = rewrite.replace_side_objects().await?;
+    let declared = rewrite.declare().await?;
     let work = &mut *rewrite.writer.work;
     let all = base.log.next_seq_num - base.log.trim_point;
     work.does_with_records(format!(
@@ -98,7 +98,7 @@ async fn try_replace(
         side_objects,
         has_guess: declared.has_guess,
     };
-    Box::pin(swap.commit(&stream, &mut rewrite, index)).await
+    swap.commit(&stream, &mut rewrite, index).await
 }
 
 /// The commit that puts new objects in the place of damaged ones.
@@ -120,7 +120,7 @@ impl Swap<'_> {
     ) -> Result<()> {
         for _ in 0..COMMITS_MAX {
             let edit = |now: &Manifest| self.apply_to(now, &index);
-            match Box::pin(rewrite.writer.work.update(stream, edit)).await {
+            match rewrite.writer.work.update(stream, edit).await {
                 Err(Error::Changed) => {}
                 done => return done,
             }
@@ -128,7 +128,7 @@ impl Swap<'_> {
             if !self.may_name_new_objects(&current.doc) {
                 break;
             }
-            index = Box::pin(rewrite.index_of(&current.doc)).await?;
+            index = rewrite.index_of(&current.doc).await?;
         }
         Err(Error::Changed)
     }

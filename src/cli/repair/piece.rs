@@ -9,6 +9,8 @@
 
 use std::{collections::HashMap, ops::Range, rc::Rc};
 
+use futures::FutureExt;
+
 use crate::cli::repair::overlap::{Digest, is_erased, skip};
 use crate::cli::repair::work::Result;
 use crate::cli::repair::writer::{Writer, span};
@@ -111,7 +113,7 @@ impl Piece {
             PieceOrigin::Indexed | PieceOrigin::Unreferenced | PieceOrigin::Damaged => {
                 writer.remains(&self.chunk).await?
             }
-            PieceOrigin::Unerased | PieceOrigin::Saved => Box::pin(self.read_saved(writer)).await?,
+            PieceOrigin::Unerased | PieceOrigin::Saved => self.read_saved(writer).await?,
             PieceOrigin::Journal(slots) => slots.to_vec(),
             PieceOrigin::Lost => Vec::new(),
         };
@@ -139,7 +141,7 @@ impl Piece {
             fill_gaps(&mut slots, version.erase(chunk.base_seq, remains));
         }
         for fallback in &self.fallbacks {
-            slots = Box::pin(fallback.fill_lost(writer, chunk.seq_nums(), slots)).await?;
+            slots = fallback.fill_lost(writer, chunk.seq_nums(), slots).await?;
         }
         Ok(slots)
     }
@@ -153,7 +155,7 @@ impl Piece {
         slots: Vec<Slot>,
     ) -> Result<Vec<Slot>> {
         let first = self.span.base_seq;
-        let mut own = Box::pin(self.read(writer)).await?;
+        let mut own = self.read(writer).boxed_local().await?;
         if let Some(version) = writer.work.saved_version() {
             own = version.erase(first, own);
         }
@@ -220,7 +222,7 @@ impl Digests {
         if let Some(known) = self.by_piece.get(&piece.span.id) {
             return Ok(known.clone());
         }
-        let slots = Box::pin(piece.read(writer)).await?;
+        let slots = piece.read(writer).await?;
         let digests = slots.iter().map(|slot| Digest::of(writer.stream, slot));
         let digests: Rc<[_]> = digests.collect();
         if self.count > CACHED_DIGESTS_MAX {

@@ -62,7 +62,7 @@ pub(super) async fn from_remains(
     recover_settings(work, &mut next, &remains)?;
     let without_records = next.clone();
     let mut writer = Writer::new(work, &without_records);
-    let layout = Box::pin(recover_records(&mut writer, &mut next, &mut remains)).await?;
+    let layout = recover_records(&mut writer, &mut next, &mut remains).await?;
     set_log_bounds(&mut writer, &mut next, layout.as_ref());
     writer.shrink(&mut next).await?;
     let declared = writer.finish().await?;
@@ -137,12 +137,12 @@ async fn recover_records(
     let mut stored = saved::pieces(writer.work, &remains.unreferenced, &unbounded());
     stored.extend(remains.journal.into_iter().flat_map(JournalRecords::pieces));
     let numbering = Numbering::load(writer, &mut remains.unreferenced, unbounded(), stored);
-    let mut numbering = Box::pin(numbering).await?;
-    let mut pieces = Box::pin(numbering.lay_out_all(remains.known_end)).await?;
+    let mut numbering = numbering.await?;
+    let mut pieces = numbering.lay_out_all(remains.known_end).await?;
     let layout = Layout::of(&pieces, saved_end);
 
     let inline = pieces.split_off(inline_from(&pieces));
-    let chunks = Box::pin(numbering.write(pieces)).await?;
+    let chunks = numbering.write(pieces).await?;
     writer.append_chunks(next, chunks).await?;
     for Piece { source, span, .. } in inline {
         next.log.next_seq_num = span.base_seq;

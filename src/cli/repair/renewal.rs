@@ -53,8 +53,8 @@ pub(super) async fn renew_all(
                 return Ok(0);
             };
             let _permit = permits.acquire().await;
-            found.version = Box::pin(walk::load_stream(engine, &found.identity)).await;
-            Box::pin(renew(engine, found, names, renewal)).await
+            found.version = walk::load_stream(engine, &found.identity).await;
+            renew(engine, found, names, renewal).await
         };
         let catalog = walk::catalog(engine.store().clone(), &container, names.clone());
         let outcomes = catalog.err_into::<Error>().map_ok(renew_stream);
@@ -83,10 +83,10 @@ async fn renew(
     let stream = engine.stream(&found.identity);
     let outcome = match renewal {
         Renewal::Edition if version.doc.header.event_index().is_none() => return Ok(0),
-        Renewal::Edition => Box::pin(States(&stream).drop_all(EarlierMarks::Ended)).await,
+        Renewal::Edition => States(&stream).drop_all(EarlierMarks::Ended).await,
         Renewal::History => {
             let change = |now: &Manifest| Some(next_history(now, names));
-            let updated = Box::pin(stream.update(change)).await;
+            let updated = stream.update(change).await;
             if let Ok(Updated::Changed(committed)) = &updated {
                 note_history(&**engine.store(), committed).await;
             }

@@ -8,7 +8,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use futures::{StreamExt, TryStreamExt, future::try_join, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::try_join, stream};
 
 use crate::cli::repair::saved::{self, Replacement};
 use crate::cli::repair::work::{Error, Result};
@@ -90,7 +90,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
         let (pages, chunks): (Vec<_>, Vec<_>) = damaged.into_iter().partition(Ref::is_page);
         let this = &*self;
         let replacements = stream::iter(chunks).map(|chunk| async move {
-            let replacement = Box::pin(this.prepare(chunk)).await?;
+            let replacement = this.prepare(chunk).await?;
             Ok::<_, Error>((key_of(&chunk), replacement))
         });
         let prepared = replacements.buffer_unordered(REQUESTS_AT_ONCE);
@@ -157,11 +157,11 @@ impl<'a, 'w> Rewrite<'a, 'w> {
         let writer = &self.writer;
         let _memory = writer.work.memory.for_records(&chunk).await;
         if self.flaw == Flaw::Placeholders {
-            return Box::pin(saved::replace_placeholders(writer, chunk)).await;
+            return saved::replace_placeholders(writer, chunk).await;
         }
-        let mut slots = Box::pin(self.set_aside_and_salvage(&chunk)).await?;
+        let mut slots = self.set_aside_and_salvage(&chunk).await?;
         if !is_whole(&slots, &chunk) {
-            match Box::pin(saved::complete_without_loss(writer, &chunk, slots)).await? {
+            match saved::complete_without_loss(writer, &chunk, slots).await? {
                 Some(completed) => slots = completed,
                 None => return Ok(Replacement::None),
             }
@@ -176,7 +176,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
         let mut rewritten = version.clone();
         for refs in rewritten.levels.iter_mut().rev() {
             for old in std::mem::take(refs) {
-                let new = Box::pin(self.replace(old)).await?;
+                let new = self.replace(old).await?;
                 if new != [old] {
                     replaced.insert(old.id, new.first().copied());
                 }
@@ -206,8 +206,10 @@ impl<'a, 'w> Rewrite<'a, 'w> {
             return Err(Error::Changed);
         }
         let new = match object.target {
-            Target::Page { level, .. } => vec![Box::pin(self.replace_page(object, level)).await?],
-            Target::Chunk { .. } if is_damaged => Box::pin(self.replace_chunk(object)).await?,
+            Target::Page { level, .. } => {
+                vec![self.replace_page(object, level).await?]
+            }
+            Target::Chunk { .. } if is_damaged => self.replace_chunk(object).await?,
             Target::Chunk { .. } => return Ok(vec![object]),
         };
         self.replacements.insert(key_of(&object), new.clone());
@@ -219,7 +221,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
         let mut refs = Vec::new();
         if let Some(old) = self.pages.remove(&page.id) {
             for child in &old {
-                refs.extend(Box::pin(self.replace(*child)).await?);
+                refs.extend(self.replace(*child).boxed_local().await?);
             }
             if refs == old && !is_damaged {
                 return Ok(page);
@@ -227,9 +229,9 @@ impl<'a, 'w> Rewrite<'a, 'w> {
         } else {
             let saved = saved::pieces(self.writer.work, &self.unreferenced, &page);
             let numbering = Numbering::load(&mut self.writer, &mut self.unreferenced, page, saved);
-            let mut numbering = Box::pin(numbering).await?;
+            let mut numbering = numbering.await?;
             let pieces = numbering.lay_out();
-            refs = Box::pin(numbering.write(pieces)).await?;
+            refs = numbering.write(pieces).await?;
             for below in 0..level {
                 refs = self.writer.pages(below, &refs).await?;
             }
@@ -258,7 +260,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
                 Ok(vec![chunk])
             }
             (Replacement::None, Flaw::Placeholders) => Ok(vec![chunk]),
-            (_, Flaw::Damage) => Box::pin(self.search_and_replace(chunk)).await,
+            (_, Flaw::Damage) => self.search_and_replace(chunk).await,
         }
     }
 
@@ -266,12 +268,12 @@ impl<'a, 'w> Rewrite<'a, 'w> {
     async fn search_and_replace(&mut self, chunk: Ref) -> Result<Vec<Ref>> {
         let mut slots = self.salvage(&chunk).await?;
         if !is_whole(&slots, &chunk) {
-            slots = Box::pin(saved::complete_by_numbers(&mut self.writer, &chunk, slots)).await?;
+            slots = saved::complete_by_numbers(&mut self.writer, &chunk, slots).await?;
         }
         if !is_whole(&slots, &chunk) {
             let completed =
                 complete_from_store(&mut self.writer, &mut self.unreferenced, &chunk, slots);
-            slots = Box::pin(completed).await?;
+            slots = completed.await?;
         }
         let uploaded = self.writer.upload(chunk, slots).await?;
         Ok(self.writer.accept(uploaded))
@@ -296,7 +298,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
             if !self.damaged.contains(&object.id) {
                 continue;
             }
-            let slots = Box::pin(self.set_aside_and_salvage(&object)).await?;
+            let slots = self.set_aside_and_salvage(&object).await?;
             let mut new = None;
             if is_whole(&slots, &object) {
                 let uploaded = self.writer.upload_chunk(object, slots).await?;
@@ -324,7 +326,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
     async fn set_aside_and_salvage(&self, chunk: &Ref) -> Result<Vec<Slot>> {
         let key = self.writer.key(chunk);
         let kept = self.writer.work.set_aside(&key);
-        let ((), slots) = try_join(kept, Box::pin(self.salvage(chunk))).await?;
+        let ((), slots) = try_join(kept, self.salvage(chunk)).await?;
         Ok(slots)
     }
 

@@ -67,7 +67,7 @@ pub(super) async fn complete_from_copy(
         return Ok(remains);
     };
     // The copy comes first, because remains without a footer have only estimated arrival times.
-    let mut slots = Box::pin(saved.read_copy(lost)).await?;
+    let mut slots = saved.read_copy(lost).await?;
     fill_gaps(&mut slots, remains);
     Ok(slots)
 }
@@ -169,7 +169,7 @@ async fn read_fitting(
     let Some(saved) = &work.saved else {
         return Ok(Some(Vec::new()));
     };
-    let found = Box::pin(saved.read(chunk.seq_nums())).await?;
+    let found = saved.read(chunk.seq_nums()).await?;
     Ok((has_times_of(&found, chunk) && has_same_records(stream, &found, known)).then_some(found))
 }
 
@@ -228,7 +228,7 @@ pub(super) async fn append_newer(writer: &mut Writer<'_, '_>, next: &mut Manifes
         piece.span.first_arrival_ms >= next.log.last_arrival_ms
             && piece.span.last_timestamp >= next.log.last_timestamp
     });
-    let uploads = stream::iter(fitting).map(|piece| Box::pin(upload_if_whole(writer, piece)));
+    let uploads = stream::iter(fitting).map(|piece| upload_if_whole(writer, piece));
     let uploads: Vec<_> = uploads.buffered(REQUESTS_AT_ONCE).try_collect().await?;
     let mut uploads = uploads.into_iter();
     for Piece { span, .. } in newer {
@@ -273,7 +273,7 @@ async fn pieces_after(writer: &Writer<'_, '_>, log: &LogState) -> Result<Vec<Pie
 /// Writes the records of a piece, unless some of them are damaged.
 async fn upload_if_whole(writer: &Writer<'_, '_>, piece: &Piece) -> Result<Option<Uploaded>> {
     let _memory = writer.work.memory.for_records(&piece.chunk).await;
-    let slots = Box::pin(piece.read(writer)).await?;
+    let slots = piece.read(writer).await?;
     if !is_whole(&slots, &piece.span) {
         return Ok(None);
     }

@@ -154,15 +154,15 @@ impl UnreferencedChunks {
         let classes =
             DataClass::ALL.map(|class| list(key::chunks(class, &stream.hash, incarnation)));
         let pages = list(key::pages(&stream.hash, incarnation));
-        let (chunks, pages) = Box::pin(try_join(try_join_all(classes), pages)).await?;
+        let (chunks, pages) = try_join(try_join_all(classes), pages).await?;
         let sizes = chunks.iter().flatten().map(|(_, listed)| listed.size);
         let bytes = sizes.fold(work.saved_bytes(), u64::saturating_add);
         work.reserve(bytes).await;
         let mut found = Self::default();
         for (class, chunks) in DataClass::ALL.into_iter().zip(chunks) {
-            Box::pin(found.read_chunks(work, stream, class, chunks)).await?;
+            found.read_chunks(work, stream, class, chunks).await?;
         }
-        Box::pin(found.read_pages(work, incarnation, pages)).await?;
+        found.read_pages(work, incarnation, pages).await?;
         Ok(found)
     }
 

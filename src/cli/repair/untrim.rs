@@ -5,8 +5,6 @@
 
 use std::io::Write;
 
-use futures::FutureExt;
-
 use crate::backup::{Error, Mode, Untrim, Untrimmed};
 use crate::cli::backup::service;
 use crate::cli::common::output::Stdout;
@@ -29,7 +27,7 @@ pub(super) async fn run(
     if config.dry_run || !config.yes {
         let progress = Progress::show("Planning", "records");
         let planned = request.run_with_progress(&current, Mode::DryRun, None, &progress);
-        plan = Some(Box::pin(planned).await?);
+        plan = Some(planned.await?);
     }
     drop(current);
     match &plan {
@@ -52,8 +50,9 @@ pub(super) async fn run(
         Some(returned) => Progress::show_of("Untrimming", returned.end - returned.start, "records"),
         None => Progress::show("Untrimming", "records"),
     };
-    let done =
-        Box::pin(request.run_with_progress(&target, Mode::Apply, plan.as_ref(), &progress)).await;
+    let done = request
+        .run_with_progress(&target, Mode::Apply, plan.as_ref(), &progress)
+        .await;
     drop(progress);
     target.wait_until_idle().await;
     let done = match done {

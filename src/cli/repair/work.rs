@@ -122,7 +122,7 @@ impl<'a> Work<'a> {
         let (Some(backup), Some(container)) = (self.backup, &self.container) else {
             return Ok(());
         };
-        self.saved = Box::pin(backup.stream(container, stream, history)).await?;
+        self.saved = backup.stream(container, stream, history).await?;
         let is_in_renamed_container = stream.identity.as_ref().is_some_and(|identity| {
             *container == LostContainer(identity.container).new_name(identity.kind)
         });

@@ -233,7 +233,7 @@ impl<'a, 'w> Writer<'a, 'w> {
                 "guessed positions can hold other records than before, and appends that were refused",
             );
             self.work.advises(NextStep::ReviewGuesses);
-            Box::pin(warn_of_guess(self.work, self.stream, &self.delays_ms)).await?;
+            warn_of_guess(self.work, self.stream, &self.delays_ms).await?;
         }
         Ok(Declared { lost, has_guess })
     }

@@ -6,7 +6,6 @@
 use std::{io::Write, process::ExitCode};
 
 use clap::Args;
-use futures::FutureExt;
 
 use crate::cli::common::job::{Job, Outcome, mode_of};
 use crate::cli::common::{flags::CommonArgs, output::Stdout};
@@ -85,7 +84,7 @@ pub(crate) fn job(
 
 async fn run(config: RetentionConfig, stores: Stores) -> Outcome {
     let service = service(&stores, open_mode(config.dry_run)).await?;
-    let plan = Box::pin(Plan::new(&service, &config.basin, config.retention)).await?;
+    let plan = Plan::new(&service, &config.basin, config.retention).await?;
     write!(Stdout, "{plan}")?;
     plan.check_protection()?;
     if config.dry_run {
@@ -94,7 +93,7 @@ async fn run(config: RetentionConfig, stores: Stores) -> Outcome {
     if plan.shortens() && !config.yes && !confirm(&mut Stdout, "Delete older records for good?")? {
         return Err("nothing was changed".into());
     }
-    let changed = Box::pin(plan.apply()).await?;
+    let changed = plan.apply().await?;
     writeln!(
         Stdout,
         "Changed {}. All existing streams have this retention now.",

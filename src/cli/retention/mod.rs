@@ -124,7 +124,7 @@ impl<'a> Plan<'a> {
             .reconfigure_basin(self.name, patch)
             .await?;
         let streams = walk::streams(self.service.engine(), &self.basin, Names::All);
-        let changes = streams.map_ok(async |found| Ok(Box::pin(self.change(found)).await));
+        let changes = streams.map_ok(async |found| Ok(self.change(found).await));
         let mut outcomes = changes.try_buffer_unordered(STREAMS_AT_ONCE);
         let mut changed = 0;
         let mut failed = 0;
@@ -172,9 +172,7 @@ impl<'a> Plan<'a> {
             return Ok(0);
         }
         if live.doc.is_feed() {
-            return Box::pin(self.change_feed())
-                .await
-                .map_err(|error| failed(&error));
+            return self.change_feed().await.map_err(|error| failed(&error));
         }
         match self
             .service

@@ -17,6 +17,7 @@ use aws_sdk_s3::types::{
     ObjectLockEnabled, PublicAccessBlockConfiguration, TransitionDefaultMinimumObjectSize,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures::FutureExt;
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 
@@ -349,7 +350,7 @@ impl Client {
         F: Future<Output = std::result::Result<T, SdkError<E>>>,
     {
         // The futures of the SDK are large.
-        let error = match Box::pin(send()).await {
+        let error = match send().boxed_local().await {
             Ok(output) => return Ok(output),
             Err(error) => error,
         };

@@ -54,7 +54,10 @@ impl Appender<'_> {
             let input = AppendInput::new(records(batch), Some(first.seq_num), None)
                 .map_err(|Invalid(why)| why)?;
             if span.is_empty() && batches.is_empty() {
-                let ack = Box::pin(self.service.records().append(&stream, input))
+                let ack = self
+                    .service
+                    .records()
+                    .append(&stream, input)
                     .await
                     .map_err(|error| self.explain(&error))?;
                 self.advance(target, batch, ack.end);
@@ -62,7 +65,10 @@ impl Appender<'_> {
             }
             batches.push((batch, input));
         }
-        let session = Box::pin(self.service.records().append_session(&stream))
+        let session = self
+            .service
+            .records()
+            .append_session(&stream)
             .await
             .map_err(|error| self.explain(&error))?;
         let mut queued = Vec::new();

@@ -10,7 +10,7 @@
 
 use std::{io::Write, sync::Arc};
 
-use futures::{TryStreamExt, future::ready};
+use futures::{FutureExt, TryStreamExt, future::ready};
 
 use crate::cli::common::selection::Cursor;
 use crate::cli::inspect;
@@ -237,7 +237,7 @@ impl<'a> Export<'a> {
         let followed = tokio::select! {
             biased;
             _ = stop => Ok(()),
-            followed = Box::pin(self.write_all_and_new(&mut lines)) => followed,
+            followed = self.write_all_and_new(&mut lines) => followed,
         };
         match followed {
             Ok(()) => {}
@@ -259,7 +259,7 @@ impl<'a> Export<'a> {
         let history = begun.version.doc.header.history();
         let mut next = begun.version.doc.log.next_seq_num;
         begun.write(self, lines).await?;
-        let mut session = Box::pin(self.open_session(&identity.name, next)).await?;
+        let mut session = self.open_session(&identity.name, next).boxed().await?;
         loop {
             lines
                 .out
@@ -463,12 +463,10 @@ impl StreamExport {
             if lines.sorter.is_some() {
                 let transfer = export.service.transfer();
                 let identity = export.container.identity(lines.name);
-                times = Box::pin(transfer.arrival_times(
-                    &identity,
-                    self.version.clone(),
-                    &self.records,
-                ))
-                .await?;
+                times = transfer
+                    .arrival_times(&identity, self.version.clone(), &self.records)
+                    .boxed()
+                    .await?;
             }
             lines.write(&self.version.doc, self.records, &times)?;
             match &mut self.rest {

@@ -86,10 +86,10 @@ pub(crate) async fn run(
             starts: Mutex::default(),
         };
         while !part.is_empty() {
-            Box::pin(import.part(part)).await?;
+            import.part(part).await?;
             part = input.next_part()?;
         }
-        Box::pin(import.index()).await
+        import.index().await
     };
     let outcome = outcome.await;
     (summary.into_inner(), outcome)
@@ -124,7 +124,7 @@ impl Import<'_> {
             self.announce(in_line_order(&streams).len());
         }
         let prepared = for_each(streams, STREAMS_AT_ONCE, async |run| {
-            Box::pin(self.prepare(run)).await
+            self.prepare(run).await
         })
         .await?;
         for stream in prepared {
@@ -138,7 +138,7 @@ impl Import<'_> {
         } else {
             (in_line_order(&rest), 1)
         };
-        for_each(runs, at_once, async |run| Box::pin(self.write(run)).await)
+        for_each(runs, at_once, async |run| self.write(run).await)
             .await
             .map(drop)
     }
@@ -181,7 +181,8 @@ impl Import<'_> {
             timeline.check(entries)?;
         }
         if let Container::Basin(basin) = &self.container {
-            Box::pin(self.prepare_events(&basin.name, &target, all, entries)).await?;
+            self.prepare_events(&basin.name, &target, all, entries)
+                .await?;
         }
         Ok(PreparedStream {
             name: name.clone(),
@@ -245,7 +246,7 @@ impl Import<'_> {
         let stream = self.service.engine().stream(&self.container.identity(name));
         let version = match stream.known_live() {
             Ok(known) => known,
-            Err(_) => Box::pin(self.destination().open(&stream, first, entries)).await?,
+            Err(_) => self.destination().open(&stream, first, entries).await?,
         };
         let mut target = Target {
             stream,
@@ -260,7 +261,9 @@ impl Import<'_> {
             }
             let appended = match &self.container {
                 Container::Basin(basin) => {
-                    Box::pin(self.appender.append_records(&basin.name, &mut target, span)).await
+                    self.appender
+                        .append_records(&basin.name, &mut target, span)
+                        .await
                 }
                 Container::Bucket(_) => self.appender.append_messages(&mut target, span).await,
             };

@@ -93,7 +93,7 @@ impl<'a> StoredRecords<'a> {
             let transfer = self.service.transfer();
             let load =
                 transfer.arrival_times(&self.stream.identity, self.version.clone(), &records);
-            arrivals = Box::pin(load).await?;
+            arrivals = load.await?;
         }
         let mut arrivals = arrivals.into_iter();
         for record in records {

@@ -55,7 +55,7 @@ async fn newest_version(
 ) -> Result<Option<u32>, ServiceError> {
     let read = EventRead::from(QueryItem::of_type(event_type));
     let read = read.before(before).backwards();
-    let mut reader = Box::pin(service.events().open_reader(stream, read)).await?;
-    let page = Box::pin(reader.read_page(SAMPLE_EVENTS)).await?;
+    let mut reader = service.events().open_reader(stream, read).await?;
+    let page = reader.read_page(SAMPLE_EVENTS).await?;
     Ok(page.events.iter().filter_map(StoredEvent::version).max())
 }

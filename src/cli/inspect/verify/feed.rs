@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use tokio::sync::Semaphore;
 
 use crate::cli::inspect::verify::finding::Damage;
@@ -85,7 +86,7 @@ impl FeedCheck {
                 ReadLimits::default(),
                 BATCH_METERED_BYTES_MAX,
             );
-            let batch = match Box::pin(read).await {
+            let batch = match read.boxed().await {
                 Ok(batch) if batch.next_seq_num > from => batch,
                 Err(error) if is_failed_request(&error) => return Err(error),
                 _ => break,

@@ -108,7 +108,7 @@ pub(crate) fn verify<'a>(
     stream: Option<&'a StreamName>,
     progress: Progress,
 ) -> BoxFuture<'a, Result<Verification>> {
-    Box::pin(async move {
+    async move {
         let mut markers = Keys::default();
         if container.is_none() {
             let mut listed = walk::objects(&**engine.store(), key::DUE, None);
@@ -139,7 +139,8 @@ pub(crate) fn verify<'a>(
             None => run.check_store().await?,
         }
         Ok(run.done)
-    })
+    }
+    .boxed()
 }
 
 /// A verification under way.
@@ -210,7 +211,7 @@ impl Run {
                 feeds: 0,
                 done: Verification::default(),
             };
-            let checked = Box::pin(part.check_container(&name, None)).await;
+            let checked = part.check_container(&name, None).boxed().await;
             match checked {
                 Ok(()) | Err(Error::ContainerNotFound(_)) => Ok(part),
                 Err(error) => Err(error),
@@ -315,7 +316,7 @@ impl Run {
         let mut feed = FeedCheck::of(container);
         *feeds += u64::from(feed.is_some());
         if let Some(feed) = &mut feed
-            && let Err(error) = Box::pin(feed.load_positions(&shared.engine, &shared.memory)).await
+            && let Err(error) = feed.load_positions(&shared.engine, &shared.memory).await
         {
             let message = format!(
                 "the streams were not compared with this feed: {}",
@@ -369,7 +370,7 @@ async fn check_stream(
     mut found: FoundStream,
 ) -> Result<Verification> {
     let _permit = shared.streams.acquire().await;
-    found.version = Box::pin(walk::load_stream(&shared.engine, &found.identity)).await;
+    found.version = walk::load_stream(&shared.engine, &found.identity).await;
     let is_absent = found.version.as_ref().is_ok_and(|version| {
         version
             .as_ref()
@@ -378,11 +379,5 @@ async fn check_stream(
     if is_absent && found.entries.is_empty() {
         return Err(Error::StreamNotFound(container, found.identity.name));
     }
-    Ok(Box::pin(StreamCheck::run(
-        shared.clone(),
-        Some(container),
-        feed,
-        found,
-    ))
-    .await)
+    Ok(StreamCheck::run(shared.clone(), Some(container), feed, found).await)
 }

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 
 use crate::cli::inspect::verify::finding::{Damage, Verification};
 use crate::cli::inspect::verify::objects::{ObjectCheck, READ_BYTES_MAX};
@@ -50,7 +50,7 @@ impl StreamCheck<'_> {
             version,
         }: FoundStream,
     ) -> BoxFuture<'static, Verification> {
-        Box::pin(async move {
+        async move {
             let done = Verification {
                 streams: 1,
                 ..Verification::default()
@@ -74,7 +74,8 @@ impl StreamCheck<'_> {
                 }
             }
             check.done
-        })
+        }
+        .boxed()
     }
 
     fn report(&mut self, damage: Damage, messages: impl IntoIterator<Item = String>) {
@@ -203,7 +204,7 @@ impl StreamCheck<'_> {
     }
 
     async fn reload(&self) -> Result<Option<Arc<ManifestVersion>>> {
-        let version = Box::pin(walk::load_stream(&self.shared.engine, self.identity)).await?;
+        let version = walk::load_stream(&self.shared.engine, self.identity).await?;
         Ok(version.filter(|version| version.doc.header.is_live()))
     }
 
@@ -257,11 +258,13 @@ impl StreamCheck<'_> {
         let shared = self.shared;
         let identity = self.identity;
         let _memory = shared.memory.acquire_many(INDEX_BYTES).await;
-        let faults =
-            match Box::pin(StreamIndex(&shared.engine.stream(identity)).verify(manifest)).await {
-                Err(Error::Missing(_)) => return Ok(None),
-                faults => faults?,
-            };
+        let faults = match StreamIndex(&shared.engine.stream(identity))
+            .verify(manifest)
+            .await
+        {
+            Err(Error::Missing(_)) => return Ok(None),
+            faults => faults?,
+        };
         // A segment that was built after a later trim lacks records of this version.
         let basis = |manifest: &Manifest| {
             (

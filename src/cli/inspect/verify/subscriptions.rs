@@ -62,11 +62,7 @@ pub(super) async fn check_all(
     // A stream is loaded after the subscriptions, so an intact one has all records that they have passed.
     let mut loads = each(followed, |(name, subscriptions)| async move {
         let _permit = shared.streams.acquire().await;
-        let version = Box::pin(walk::load_stream(
-            &shared.engine,
-            &container.identity(&name),
-        ))
-        .await;
+        let version = walk::load_stream(&shared.engine, &container.identity(&name)).await;
         (name, subscriptions, version)
     });
     while let Some((name, subscriptions, version)) = loads.next().await {
