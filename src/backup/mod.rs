@@ -63,7 +63,6 @@ use crate::{engine, storage};
 
 /// Error of a backup or restore.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The request cannot be met. The text says why, and what to do.
     #[error("{0}")]

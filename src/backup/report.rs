@@ -32,7 +32,6 @@ const PREDECESSOR_ADVICE: &str = "The backup also has an earlier stream under ea
 
 /// Things of one kind that need attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Findings {
     /// Number of all findings.
     pub count: u64,
@@ -87,7 +86,6 @@ impl fmt::Display for Findings {
 
 /// The figures of one generation, as `leat generations` lists them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Summary {
     /// Time at which the run began, in RFC 3339. It names the generation.
     pub started_at: String,
@@ -153,7 +151,6 @@ impl From<&Generation> for Summary {
 
 /// Result of a run.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct Saved {
     /// The new generation.
     pub generation: Summary,
@@ -188,7 +185,6 @@ impl fmt::Display for Saved {
 
 /// The generations of a backup.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Generations {
     /// Oldest first.
     pub generations: Vec<Summary>,
@@ -233,7 +229,6 @@ impl fmt::Display for Generations {
 
 /// Result of reading all generations.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Verified {
     /// Number of complete generations.
     pub generations: u64,
@@ -267,7 +262,6 @@ impl fmt::Display for Verified {
 
 /// Result of pruning.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct Pruned {
     /// Number of removed generations.
     pub generations: u64,
@@ -308,7 +302,6 @@ impl fmt::Display for Pruned {
 
 /// Result of a restore.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Restored {
     /// The name of the generation that was restored.
     pub generation: String,

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use leat::service::subscriptions::Webhooks;
+use leat::service::subscriptions::{Answer, Call, CallError, Webhooks};
 use leat::types::{name::BasinName, secret::SigningKey, time::Deadline};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ impl Webhooks for Receiver {
         Ok(())
     }
 
-    async fn post(&self, url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
+    async fn call(&self, Call { url, body, .. }: Call<'_>) -> Result<Answer, CallError> {
         let call: Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(url.rsplit('/').next(), call["subscription_id"].as_str());
         let note = |event: &Value| {
@@ -36,7 +36,7 @@ impl Webhooks for Receiver {
         self.0
             .lock()
             .extend(call["events"].as_array().unwrap().iter().map(note));
-        Ok(Bytes::new())
+        Ok(Answer::new(200, Bytes::new()))
     }
 }
 

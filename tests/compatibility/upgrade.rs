@@ -242,7 +242,7 @@ impl Upgraded {
 
     fn inspector(&self) -> Inspector {
         let store = Placement::new(Arc::new(self.store.clone().read_only()));
-        Inspector::new(Arc::new(store), self.record.clone())
+        Inspector::new(Arc::new(store), self.record.clone(), Clock::system())
     }
 
     pub(crate) async fn problems(&self) -> Vec<String> {

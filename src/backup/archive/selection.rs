@@ -12,7 +12,6 @@ use crate::types::name::{ContainerName, StreamName};
 
 /// What is restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Selection {
     /// Everything, into an empty store.
     Store,

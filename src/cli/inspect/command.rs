@@ -92,7 +92,7 @@ async fn run(config: InspectConfig) -> Outcome {
     let stream = config.stream.as_ref();
     let (stores, opened) = open_for_command(&config.stores, OpenMode::ReadOnly).await?;
     let store = Arc::new(Placement::new(stores.combined));
-    let inspector = Inspector::with_clock(store, opened.record, stores.clock);
+    let inspector = Inspector::new(store, opened.record, stores.clock);
     if config.verify {
         let progress = Progress::show("Verifying", "streams");
         let verification = inspector.verify(container, stream, progress).await?;

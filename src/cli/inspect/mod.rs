@@ -110,13 +110,9 @@ pub struct Inspector {
 
 impl Inspector {
     /// Creates an inspector for a store and its store record, as returned by [`storage::startup::open`].
+    /// The clock decides which records have expired.
     #[must_use]
-    pub fn new(store: Arc<dyn Store>, record: StoreRecord) -> Self {
-        Self::with_clock(store, record, Clock::system())
-    }
-
-    /// Like [`Inspector::new`], with the clock that decides which records have expired.
-    pub(crate) fn with_clock(store: Arc<dyn Store>, record: StoreRecord, clock: Clock) -> Self {
+    pub fn new(store: Arc<dyn Store>, record: StoreRecord, clock: Clock) -> Self {
         // The long timeout also limits the loads of manifests, of which hundreds may share a slow line.
         let engine = Engine::new(store.clone(), clock, transfer_options());
         Self {

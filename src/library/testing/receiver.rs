@@ -7,14 +7,13 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use axum::extract::Request;
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::Response;
 use leat_events::reactions::ReactionError;
 use parking_lot::Mutex;
 
 use crate::library::embedded::answer_of;
-use crate::service::subscriptions::{Answer, Call, Webhooks};
+use crate::service::subscriptions::{Answer, Call, CallError, Webhooks};
 use crate::types::secret::SigningKey;
 
 pub(super) type Respond = dyn Fn(Request) -> BoxFuture<'static, Response<String>> + Send + Sync;
@@ -57,23 +56,19 @@ impl Webhooks for TestReceiver {
         Ok(())
     }
 
-    async fn post(&self, _url: &str, _signature: &str, _body: Bytes) -> Result<Bytes, String> {
-        Err("a test clock delivers only the subscriptions of streams".to_owned())
-    }
-
-    async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
+    async fn call(&self, call: Call<'_>) -> Result<Answer, CallError> {
         let handler = self.handler.lock().as_ref().and_then(Weak::upgrade);
-        let handler = handler.ok_or("no handler is running")?;
-        let mut request = Request::builder().header("webhook-signature", call.signature);
-        if let Some(timeout) = call.timeout {
-            request = request.header("leat-timeout-ms", timeout.as_millis().to_string());
-        }
+        let handler =
+            handler.ok_or_else(|| CallError::NoAnswer("no handler is running".to_owned()))?;
+        let mut request = Request::builder()
+            .header("webhook-signature", call.signature)
+            .header("leat-timeout-ms", call.timeout.as_millis().to_string());
         if let Some(attempt) = call.attempt {
             request = request.header("leat-attempt", attempt);
         }
         let request = request
             .body(call.body.into())
-            .map_err(|why| why.to_string())?;
+            .map_err(|why| CallError::NoAnswer(why.to_string()))?;
         let answer = answer_of(handler(request).await);
         self.outcomes.lock().push(outcome_of(&answer));
         Ok(answer)

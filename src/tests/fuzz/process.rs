@@ -15,7 +15,7 @@ use tower::ServiceExt;
 
 use crate::api::{self, ApiOptions};
 use crate::engine;
-use crate::service::subscriptions::{Answer, Call, Remaining, Webhooks};
+use crate::service::subscriptions::{Answer, Call, CallError, Remaining, Webhooks};
 use crate::service::{DurableResult, Options, Service};
 use crate::storage::format::manifest_limits::ManifestLimits;
 use crate::tests::fuzz::bucket::Bucket;
@@ -147,11 +147,7 @@ impl Webhooks for Receiver {
         Ok(())
     }
 
-    async fn post(&self, _url: &str, _signature: &str, _body: Bytes) -> Result<Bytes, String> {
-        Ok(Bytes::new())
-    }
-
-    async fn call(&self, _call: Call<'_>) -> Result<Answer, String> {
+    async fn call(&self, _call: Call<'_>) -> Result<Answer, CallError> {
         let is_accepted = self.calls.fetch_add(1, Ordering::Relaxed).is_multiple_of(2);
         Ok(Answer::new(
             if is_accepted { 200 } else { 400 },

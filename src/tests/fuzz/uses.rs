@@ -320,7 +320,7 @@ impl User<'_> {
         let record = opened.map_or(StoreRecord::new(Incarnation::fresh(), 0, None), |opened| {
             opened.record
         });
-        let inspector = Inspector::with_clock(store, record, self.clock());
+        let inspector = Inspector::new(store, record, self.clock());
         let overview = async |container: Option<&_>, stream: Option<&_>| {
             let overview = inspector.inspect(container, stream, Listing::All, Progress::default());
             overview.boxed_local().await

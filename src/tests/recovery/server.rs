@@ -17,7 +17,8 @@ use crate::api::{ApiOptions, Auth};
 use crate::engine::JournalOptions;
 use crate::library::Leat;
 use crate::process::{CheckedStores, Process, ProcessKind, Stores, stores::ExpressStore};
-use crate::service::{Options, subscriptions::Webhooks};
+use crate::service::Options;
+use crate::service::subscriptions::{Answer, Call, CallError, Webhooks};
 use crate::store::SimulatedBucket;
 use crate::sweeper::{self, Report, Sweeper};
 use crate::types::{record::Record, secret::SigningKey, time::Clock};
@@ -226,7 +227,7 @@ impl Webhooks for Receiver {
         Ok(())
     }
 
-    async fn post(&self, url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
+    async fn call(&self, Call { url, body, .. }: Call<'_>) -> Result<Answer, CallError> {
         let batch: Value = serde_json::from_slice(&body).unwrap();
         let mut positions = self.next_positions.lock();
         let next_position = positions.entry(url.to_owned()).or_default();
@@ -235,6 +236,6 @@ impl Webhooks for Receiver {
                 *next_position += 1;
             }
         }
-        Ok(Bytes::new())
+        Ok(Answer::new(200, Bytes::new()))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use leat::service::subscriptions::Webhooks;
+use leat::service::subscriptions::{Answer, Call, CallError, Webhooks};
 use leat::store::Operation::{Create, Delete, Get, GetRange, List, Put, Replace};
 use leat::types::secret::SigningKey;
 use leat::types::time::{Deadline, monotonic};
@@ -42,11 +42,11 @@ impl Webhooks for Receiver {
         Ok(())
     }
 
-    async fn post(&self, _url: &str, _signature: &str, _body: Bytes) -> Result<Bytes, String> {
+    async fn call(&self, _call: Call<'_>) -> Result<Answer, CallError> {
         *self.called_at.lock() = Some(monotonic());
         self.called.notify_waiters();
         drop(self.responding.lock().await);
-        Ok(Bytes::new())
+        Ok(Answer::new(200, Bytes::new()))
     }
 }
 

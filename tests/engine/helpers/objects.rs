@@ -19,6 +19,7 @@ use leat::storage::placement::Placement;
 use leat::store::{ListQuery, Store};
 use leat::types::id::Incarnation;
 use leat::types::name::{BasinName, BucketName};
+use leat::types::time::Clock;
 
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 
@@ -227,7 +228,7 @@ pub(crate) async fn lose(cluster: &Cluster, prefix: &str) {
 /// Messages of `leat inspect --verify`.
 pub(crate) async fn problems(cluster: &Cluster) -> Vec<String> {
     let record = StoreRecord::new(Incarnation::fresh(), 0, None);
-    let verification = Inspector::new(cluster.store.clone(), record)
+    let verification = Inspector::new(cluster.store.clone(), record, Clock::system())
         .verify(None, None, Progress::default())
         .await;
     verification
@@ -240,5 +241,5 @@ pub(crate) async fn problems(cluster: &Cluster) -> Vec<String> {
 
 pub(crate) fn inspector(process: &Process) -> Inspector {
     let record = StoreRecord::new(Incarnation::fresh(), 0, None);
-    Inspector::new(Arc::new(process.faults.clone()), record)
+    Inspector::new(Arc::new(process.faults.clone()), record, Clock::system())
 }

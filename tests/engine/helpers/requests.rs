@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use bytes::Bytes;
 use http::request;
 use leat::api::{self, ApiOptions, router};
 use leat::service::ServiceError as Error;
-use leat::service::subscriptions::Webhooks;
+use leat::service::subscriptions::{Answer, Call, CallError, Webhooks};
 use leat::types::name::{NamePart as _, StreamNamePart};
 use leat::types::secret::SigningKey;
 use leat::types::stream::ListRequest;
@@ -96,7 +95,7 @@ impl Webhooks for NoCalls {
         Ok(())
     }
 
-    async fn post(&self, url: &str, _signature: &str, _body: Bytes) -> Result<Bytes, String> {
+    async fn call(&self, Call { url, .. }: Call<'_>) -> Result<Answer, CallError> {
         panic!("{url} was called")
     }
 }

@@ -15,7 +15,7 @@ use leat::types::config::{
 };
 use leat::types::id::Incarnation;
 use leat::types::record::{AppendInput, Header, Record};
-use leat::types::time::monotonic;
+use leat::types::time::{Clock, monotonic};
 
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name, record};
 use crate::helpers::fake_store::Fault;
@@ -316,6 +316,7 @@ async fn a_stream_gets_a_marker_when_the_sweeper_gets_work() {
     let inspector = Inspector::new(
         cluster.store.clone(),
         StoreRecord::new(Incarnation::fresh(), 0, None),
+        Clock::system(),
     );
     let verification = inspector
         .verify(None, None, Progress::default())

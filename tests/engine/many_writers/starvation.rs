@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use leat::service::subscriptions::Webhooks;
+use leat::service::subscriptions::{Answer, Call, CallError, Webhooks};
 use leat::store::Operation;
 use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
 use leat::types::secret::SigningKey;
@@ -220,8 +220,8 @@ impl Webhooks for AcceptingReceiver {
         Ok(())
     }
 
-    async fn post(&self, _url: &str, _signature: &str, _body: Bytes) -> Result<Bytes, String> {
-        Ok(Bytes::new())
+    async fn call(&self, _call: Call<'_>) -> Result<Answer, CallError> {
+        Ok(Answer::new(200, Bytes::new()))
     }
 }
 

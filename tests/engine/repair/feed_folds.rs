@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leat::backup::{Expired, Restored, Selection};
-use leat::service::subscriptions::Webhooks;
+use leat::service::subscriptions::{Answer, Call, CallError, Webhooks};
 use leat::storage::key;
 use leat::types::{secret::SigningKey, time::Deadline};
 use leat::{Erase, FeedConfig, QueryItem, Record, RetentionPolicy};
@@ -251,11 +251,11 @@ impl Webhooks for Receiver {
         Ok(())
     }
 
-    async fn post(&self, _url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
+    async fn call(&self, Call { body, .. }: Call<'_>) -> Result<Answer, CallError> {
         let batch: Value = serde_json::from_slice(&body).expect("JSON");
         let events = batch["events"].as_array().expect("a list");
         self.0.lock().extend_from_slice(events);
-        Ok(Bytes::new())
+        Ok(Answer::new(200, Bytes::new()))
     }
 }
 

@@ -9,7 +9,7 @@ use leat::engine::Options;
 use leat::runtime::progress::Progress;
 use leat::storage::format::store_record::StoreRecord;
 use leat::types::id::{Incarnation, random_below};
-use leat::types::time::monotonic;
+use leat::types::time::{Clock, monotonic};
 
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::fake_store::Faulty;
@@ -155,6 +155,7 @@ async fn a_small_stream_is_verified_with_one_request_and_within_a_millisecond_on
     let inspector = Inspector::new(
         Arc::new(store.clone()),
         StoreRecord::new(Incarnation::fresh(), 0, None),
+        Clock::system(),
     );
     let began = monotonic();
     let verified =

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use leat::api::{ApiOptions, router};
-use leat::service::{Options, Service, subscriptions::Webhooks};
+use leat::service::subscriptions::{Answer, Call, CallError, Webhooks};
+use leat::service::{Options, Service};
 use leat::store::{Operation, Store, memory};
 use leat::types::{secret::SigningKey, time::Clock};
 use serde_json::json;
@@ -59,8 +60,8 @@ impl Webhooks for AnyReceiver {
         Ok(())
     }
 
-    async fn post(&self, _url: &str, _signature: &str, _body: Bytes) -> Result<Bytes, String> {
-        Ok(Bytes::new())
+    async fn call(&self, _call: Call<'_>) -> Result<Answer, CallError> {
+        Ok(Answer::new(200, Bytes::new()))
     }
 }
 

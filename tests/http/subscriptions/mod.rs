@@ -38,7 +38,7 @@ use bytes::Bytes;
 use leat::api::{ApiOptions, Auth, RootToken, router};
 use leat::service::{
     Options, Service,
-    subscriptions::{self, Call, Webhooks},
+    subscriptions::{self, Call, CallError, Webhooks},
 };
 use leat::store::{Metered, list_all};
 use leat::sweeper::{self, Sweeper};
@@ -75,34 +75,30 @@ impl Webhooks for Receivers {
         }
     }
 
-    async fn post(&self, url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
-        let json: Value = serde_json::from_slice(&body).expect("JSON");
+    /// A URL can also be a status, and the seconds of `retry-after`.
+    async fn call(&self, call: Call<'_>) -> Result<subscriptions::Answer, CallError> {
+        let url = call.url;
+        let json: Value = serde_json::from_slice(&call.body).expect("JSON");
         // The wakes of Durable Streams have no events.
         if json.get("events").is_some() {
             check_batch(&json);
         }
         self.0.lock().push((url.to_owned(), json));
         match url {
-            "fails" => return Err("status 500".to_owned()),
+            "fails" => return Err(CallError::NoAnswer("status 500".to_owned())),
             _ if url.ends_with("slow") => wait(10).await,
             "hangs" => std::future::pending().await,
             _ => {}
         }
-        Ok(r#"{"done":true}"#.into())
-    }
-
-    /// A URL can also be a status, and the seconds of `retry-after`.
-    async fn call(&self, call: Call<'_>) -> Result<subscriptions::Answer, String> {
-        let done = self
-            .post(call.url, &call.signature, call.body.clone())
-            .await?;
         if let Some(answer) = refusal(&call).or_else(|| progress::answer(&call)) {
             return Ok(answer);
         }
         let is_bad = String::from_utf8_lossy(&call.body).contains("poison");
         let mut numbers = call.url.split(' ').map(|number| number.parse::<u16>().ok());
         let (status, body) = match (call.url, numbers.next().flatten()) {
-            ("crashes", _) if is_bad => return Err("connection closed".to_owned()),
+            ("crashes", _) if is_bad => {
+                return Err(CallError::NoAnswer("connection closed".to_owned()));
+            }
             ("filters", _) if is_bad => (403, Bytes::new()),
             ("picky", _) if is_bad => (500, "no such order".into()),
             ("quotes", _) if is_bad => (400, "unknown address: poison".into()),
@@ -119,7 +115,7 @@ impl Webhooks for Receivers {
                 status,
                 format!("{:?}{}", call.headers, "é".repeat(500)).into(),
             ),
-            _ => (200, done),
+            _ => (200, r#"{"done":true}"#.into()),
         };
         let mut answer = subscriptions::Answer::new(status, body);
         answer.retry_after = numbers

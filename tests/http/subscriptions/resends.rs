@@ -60,11 +60,7 @@ impl Webhooks for Restarting {
         Ok(())
     }
 
-    async fn post(&self, _url: &str, _signature: &str, _body: Bytes) -> Result<Bytes, String> {
-        unreachable!("Leat uses `try_call`")
-    }
-
-    async fn try_call(&self, call: Call<'_>) -> Result<Answer, CallError> {
+    async fn call(&self, call: Call<'_>) -> Result<Answer, CallError> {
         let closed = || Err(CallError::NoAnswer("connection closed".to_owned()));
         if Instant::now() < *self.up_at.lock() {
             return match self.outage {

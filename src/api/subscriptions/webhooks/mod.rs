@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use http::header;
 use parking_lot::Mutex;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
@@ -135,31 +134,7 @@ impl Webhooks for HttpWebhooks {
         }
     }
 
-    async fn post(&self, url: &str, signature: &str, body: Bytes) -> Result<Bytes, String> {
-        let call = Call {
-            url,
-            signature: signature.to_owned(),
-            headers: Vec::new(),
-            body,
-            needs_answer: true,
-            timeout: None,
-            attempt: None,
-        };
-        match self.call(call).await? {
-            Answer {
-                status: 200..300,
-                body,
-                ..
-            } => Ok(body),
-            Answer { status, .. } => Err(format!("the receiver answered with status {status}")),
-        }
-    }
-
-    async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
-        self.try_call(call).await.map_err(|error| error.to_string())
-    }
-
-    async fn try_call(&self, call: Call<'_>) -> Result<Answer, CallError> {
+    async fn call(&self, call: Call<'_>) -> Result<Answer, CallError> {
         let Call {
             url,
             signature,
@@ -169,7 +144,7 @@ impl Webhooks for HttpWebhooks {
             timeout,
             attempt,
         } = call;
-        let end = timeout.map(Deadline::after);
+        let end = Deadline::after(timeout);
         let (url, reach) = self
             .receivers
             .parse(url)
@@ -192,7 +167,7 @@ impl Webhooks for HttpWebhooks {
             .header(header::CONTENT_TYPE, "application/json");
         // Building a client is slow, so the remaining time is measured only now.
         let own = [
-            (TIMEOUT, end.map(|end| end.remaining().as_millis())),
+            (TIMEOUT, Some(end.remaining().as_millis())),
             (ATTEMPT, attempt.map(u128::from)),
         ];
         for (name, value) in own {
@@ -318,7 +293,16 @@ mod tests {
             socket.read_u8().await.unwrap();
             socket.shutdown().await.unwrap();
         };
-        let (outcome, ()) = tokio::join!(webhooks.post(&url, "signature", Bytes::new()), close);
+        let call = Call {
+            url: &url,
+            signature: "signature".to_owned(),
+            headers: Vec::new(),
+            body: bytes::Bytes::new(),
+            needs_answer: true,
+            timeout: Duration::from_secs(30),
+            attempt: None,
+        };
+        let (outcome, ()) = tokio::join!(webhooks.call(call), close);
         outcome.unwrap_err();
         assert!(!Arc::ptr_eq(&first, &pool_of(&webhooks)));
     }

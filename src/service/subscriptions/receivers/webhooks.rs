@@ -11,7 +11,6 @@ use bytes::Bytes;
 use crate::types::secret::SigningKey;
 
 /// A POST to a receiver. It has no `Debug`, because its headers are secret.
-#[non_exhaustive]
 pub struct Call<'a> {
     /// Address of the receiver.
     pub url: &'a str,
@@ -24,7 +23,7 @@ pub struct Call<'a> {
     /// Whether the body of a successful answer matters.
     pub needs_answer: bool,
     /// Time for which the caller waits from now on; the value of the header `leat-timeout-ms`.
-    pub timeout: Option<Duration>,
+    pub timeout: Duration,
     /// For a batch, the number of the attempt at its first event; the value of the header `leat-attempt`. That header tells
     /// the receiver that it may answer with `leat-next`, so send it only if you also set [`Answer::next`].
     pub attempt: Option<u32>,
@@ -32,7 +31,6 @@ pub struct Call<'a> {
 
 /// What a receiver has answered.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Answer {
     /// Status of HTTP.
     pub status: u16,
@@ -62,7 +60,6 @@ impl Answer {
 
 /// Why a call has got no answer. Each variant has a text for the operator.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CallError {
     /// Nothing was sent, for example because the connection was refused. So the events cannot be the cause.
     #[error("{0}")]
@@ -81,22 +78,6 @@ pub trait Webhooks: fmt::Debug + Send + Sync {
     /// Checks that a URL may be called.
     async fn check(&self, url: &str) -> Result<(), String>;
 
-    /// Sends JSON with the header `webhook-signature`. Returns the body of a successful answer. The caller limits the time.
-    async fn post(&self, url: &str, signature: &str, body: Bytes) -> Result<Bytes, String>;
-
-    /// Sends a call, and returns its answer with any status. The default uses [`Webhooks::post`], which has no further headers.
-    async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
-        if !call.headers.is_empty() {
-            return Err("this process cannot send headers".to_owned());
-        }
-        Ok(Answer::new(
-            200,
-            self.post(call.url, &call.signature, call.body).await?,
-        ))
-    }
-
-    /// Like [`Webhooks::call`], but says whether a failed call may have reached the receiver. The default assumes that it may.
-    async fn try_call(&self, call: Call<'_>) -> Result<Answer, CallError> {
-        self.call(call).await.map_err(CallError::NoAnswer)
-    }
+    /// Sends a call, and returns its answer with any status. The caller limits the time.
+    async fn call(&self, call: Call<'_>) -> Result<Answer, CallError>;
 }

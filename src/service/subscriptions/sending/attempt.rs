@@ -381,10 +381,10 @@ impl<'a> DeliveryAttempt<'a> {
             headers,
             body,
             needs_answer: self.span.is_none(),
-            timeout: Some(timeout),
+            timeout,
             attempt: self.span.map(|_| self.doc.progress.attempt()),
         };
-        match subscriptions.webhooks()?.try_call(call).await {
+        match subscriptions.webhooks()?.call(call).await {
             Ok(answer) if self.is_success(&answer) => Ok(answer.body),
             Ok(answer) => Err(Refusal::of_answer(answer, &hidden)),
             Err(CallError::NotSent(why)) => Err(Refusal::new(LikelyCause::Outage, why)),

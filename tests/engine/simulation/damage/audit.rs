@@ -49,6 +49,7 @@ pub(super) fn inspector(store: Arc<dyn Store>) -> Inspector {
     Inspector::new(
         Arc::new(Placement::new(store)),
         StoreRecord::new(Incarnation::fresh(), 0, None),
+        Clock::system(),
     )
 }
 

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use axum::{Router, body::Body};
 use bytes::Bytes;
 use leat::api::{ApiOptions, router};
-use leat::service::subscriptions::{Answer, Call, Webhooks};
+use leat::service::subscriptions::{Answer, Call, CallError, Webhooks};
 use leat::types::{name::ContainerName, secret::SigningKey, time::Deadline};
 use parking_lot::{MappedMutexGuard, MutexGuard};
 use serde_json::{Value, json};
@@ -515,22 +515,14 @@ impl Webhooks for Receiver {
         Ok(())
     }
 
-    async fn post(&self, _url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
-        let node = self.0.upgrade().expect("the process runs");
-        let body = serde_json::from_slice(&body).expect("JSON");
-        let answer = node.receive_wake(body).await;
-        answer.ok_or_else(|| "injected".to_owned())
-    }
-
-    async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
-        if call.url == "hook" {
-            return Ok(Answer::new(
-                200,
-                self.post(call.url, &call.signature, call.body).await?,
-            ));
-        }
+    async fn call(&self, call: Call<'_>) -> Result<Answer, CallError> {
         let node = self.0.upgrade().expect("the process runs");
         let batch = serde_json::from_slice(&call.body).expect("JSON");
+        let injected = || CallError::NoAnswer("injected".to_owned());
+        if call.url == "hook" {
+            let body = node.receive_wake(batch).await.ok_or_else(injected)?;
+            return Ok(Answer::new(200, body));
+        }
         if call.url == "timers" {
             return Ok(timers::receive(&node, &batch).await);
         }
@@ -542,6 +534,6 @@ impl Webhooks for Receiver {
             return Ok(single::receive(&node, &batch).await);
         }
         let answer = node.receive_events(&batch).await;
-        answer.ok_or_else(|| "injected".to_owned())
+        answer.ok_or_else(injected)
     }
 }
