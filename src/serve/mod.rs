@@ -18,8 +18,7 @@ use std::time::Duration;
 
 use axum::Router;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use crate::api::Auth;
@@ -110,32 +109,11 @@ pub(crate) async fn check_health(address: &str) -> Result<(), ErrorWithCause> {
     outcome.map_err(failed)
 }
 
-/// Returns a channel that receives a message for each SIGTERM and Ctrl-C.
-pub(crate) fn signals() -> Result<mpsc::Receiver<()>, ErrorWithCause> {
-    let failed =
-        |error| ErrorWithCause::new("cannot install the handlers of SIGTERM and Ctrl-C", error);
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-    let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(async move {
-        loop {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
-            if sender.send(()).await.is_err() {
-                return;
-            }
-        }
-    });
-    Ok(receiver)
-}
-
 /// When and how a server shuts down.
 #[derive(Debug)]
 pub(crate) struct Shutdown {
-    /// The first message starts the shutdown. The second one ends the server without waiting for requests.
-    pub(crate) signals: mpsc::Receiver<()>,
+    /// The number of signals so far. The first starts the shutdown, and the second ends the server without waiting for requests.
+    pub(crate) signals: watch::Receiver<u32>,
     /// Set to true when the shutdown starts. From then on, the router rejects new requests.
     pub(crate) draining: watch::Sender<bool>,
     /// Time that running requests have to finish.
@@ -157,17 +135,6 @@ pub(crate) enum Ended {
 ///
 /// The order matters: new requests are rejected before the listener closes, so that load balancers send them elsewhere.
 pub(crate) async fn run(
-    listener: TcpListener,
-    app: Router,
-    tls: Option<TlsAcceptor>,
-    limits: Limits,
-    shutdown: Shutdown,
-) -> Ended {
-    run_for(Peers::Clients, listener, app, tls, limits, shutdown).await
-}
-
-/// Like [`run`], for a listener to which these peers connect.
-pub(crate) async fn run_for(
     peers: Peers,
     listener: TcpListener,
     app: Router,
@@ -180,7 +147,7 @@ pub(crate) async fn run_for(
         () = server.accept(&listener) => {}
         () = server.log_refusals() => {}
         () = server.release_memory() => {}
-        _ = shutdown.signals.recv() => {}
+        _ = shutdown.signals.wait_for(|count| *count >= 1) => {}
     }
     shutdown.draining.send_replace(true);
     drop(listener);
@@ -189,15 +156,10 @@ pub(crate) async fn run_for(
         "shutting down"
     );
 
-    let second_signal = async {
-        if shutdown.signals.recv().await.is_none() {
-            std::future::pending::<()>().await;
-        }
-    };
     tokio::select! {
         () = server.closed() => Ended::Drained,
         () = tokio::time::sleep(shutdown.drain_timeout) => Ended::TimedOut(server.open_connections()),
-        () = second_signal => Ended::Interrupted(server.open_connections()),
+        Ok(_) = shutdown.signals.wait_for(|count| *count >= 2) => Ended::Interrupted(server.open_connections()),
     }
 }
 
@@ -262,7 +224,7 @@ mod tests {
     /// A server with one route, which reports each request and waits before it answers.
     struct Fixture {
         address: SocketAddr,
-        signals: mpsc::Sender<()>,
+        signals: watch::Sender<u32>,
         draining: watch::Receiver<bool>,
         entered: Arc<Notify>,
         answer: Arc<Notify>,
@@ -276,7 +238,7 @@ mod tests {
     async fn start_with(limits: Limits, drain_timeout: Duration) -> Fixture {
         let listener = listen("127.0.0.1:0").await.expect("loopback");
         let address = listener.local_addr().expect("bound");
-        let (signals, received) = mpsc::channel(2);
+        let (signals, received) = watch::channel(0);
         let (sender, draining) = watch::channel(false);
         let entered = Arc::new(Notify::new());
         let answer = Arc::new(Notify::new());
@@ -289,7 +251,7 @@ mod tests {
             draining: sender,
             drain_timeout,
         };
-        let server = tokio::spawn(run(listener, app, None, limits, shutdown));
+        let server = tokio::spawn(run(Peers::Clients, listener, app, None, limits, shutdown));
         Fixture {
             address,
             signals,
@@ -315,8 +277,8 @@ mod tests {
             stream
         }
 
-        async fn stop(&self) {
-            self.signals.send(()).await.expect("the server runs");
+        fn stop(&self) {
+            self.signals.send_modify(|count| *count += 1);
         }
     }
 
@@ -324,7 +286,7 @@ mod tests {
     async fn running_requests_finish_after_the_listener_has_closed() {
         let mut fixture = start(Duration::from_secs(60)).await;
         let mut stream = fixture.request().await;
-        fixture.stop().await;
+        fixture.stop();
         fixture
             .draining
             .wait_for(|draining| *draining)
@@ -349,7 +311,7 @@ mod tests {
     async fn the_shutdown_ends_at_its_time_limit() {
         let fixture = start(Duration::from_millis(50)).await;
         let _stream = fixture.request().await;
-        fixture.stop().await;
+        fixture.stop();
         assert_eq!(fixture.server.await.expect("no panic"), Ended::TimedOut(1));
     }
 
@@ -357,8 +319,8 @@ mod tests {
     async fn a_second_signal_ends_the_server_at_once() {
         let fixture = start(Duration::from_secs(600)).await;
         let _stream = fixture.request().await;
-        fixture.stop().await;
-        fixture.stop().await;
+        fixture.stop();
+        fixture.stop();
         assert_eq!(
             fixture.server.await.expect("no panic"),
             Ended::Interrupted(1)
@@ -373,7 +335,7 @@ mod tests {
             .expect("it accepts");
         let _busy = fixture.request().await;
         fixture.answer.notify_one();
-        fixture.stop().await;
+        fixture.stop();
         assert_eq!(fixture.server.await.expect("no panic"), Ended::Drained);
     }
 
@@ -397,7 +359,7 @@ mod tests {
                 "{received:?}"
             );
         }
-        fixture.stop().await;
+        fixture.stop();
         let ended = tokio::time::timeout(HANGS_AFTER, fixture.server).await;
         assert_eq!(ended.expect("it ends").expect("no panic"), Ended::Drained);
     }

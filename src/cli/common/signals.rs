@@ -8,12 +8,11 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::runtime::telemetry::output;
-use crate::serve;
 use crate::types::error::ErrorWithCause;
 
 /// Time that a command has to end after the first signal, unless it has requests to drain.
@@ -56,11 +55,18 @@ impl Signals {
     }
 
     fn install() -> Result<Self, ErrorWithCause> {
-        let mut received = serve::signals()?;
+        let failed =
+            |error| ErrorWithCause::new("cannot install the handlers of SIGTERM and Ctrl-C", error);
+        let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
         let signals = Self(watch::Sender::new(0));
         let count = signals.0.clone();
         tokio::spawn(async move {
-            while received.recv().await.is_some() {
+            loop {
+                tokio::select! {
+                    _ = terminate.recv() => {}
+                    _ = interrupt.recv() => {}
+                }
                 count.send_modify(|count| *count += 1);
             }
         });
@@ -92,25 +98,13 @@ impl Signals {
         }
     }
 
-    /// Returns a channel with a message for each of the first two signals.
-    pub(crate) fn channel(&self) -> mpsc::Receiver<()> {
-        let (sender, receiver) = mpsc::channel(2);
-        let signals = self.clone();
-        tokio::spawn(async move {
-            for count in [1, 2] {
-                signals.wait_for(count).await;
-                let _ = sender.try_send(());
-            }
-        });
-        receiver
+    /// The number of signals so far.
+    pub(crate) fn count(&self) -> watch::Receiver<u32> {
+        self.0.subscribe()
     }
 
     async fn wait_for(&self, count: u32) {
-        let _ = self
-            .0
-            .subscribe()
-            .wait_for(|received| *received >= count)
-            .await;
+        let _ = self.count().wait_for(|received| *received >= count).await;
     }
 
     /// Ends the process if it still runs some time after `count` signals.

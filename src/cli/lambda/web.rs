@@ -7,7 +7,7 @@
 use std::{ops::RangeInclusive, process::ExitCode, time::Duration};
 
 use futures::{FutureExt, future::OptionFuture};
-use tokio::sync::mpsc;
+use tokio::sync::watch;
 
 use crate::api;
 use crate::cli::common::job::{Job, Outcome};
@@ -130,16 +130,16 @@ async fn run(config: WebFunctionConfig, traces: Option<Traces>) -> Outcome {
     );
     tokio::spawn(function.clone().maintain());
 
-    let (stop, stopped) = mpsc::channel(1);
+    let (stop, stopped) = watch::channel(0);
     let shutdown = Shutdown {
         signals: stopped,
         draining: process.draining.clone(),
         drain_timeout: DRAIN_TIMEOUT,
     };
-    let serving = serve::run_for(Peers::Proxy, listener, app, None, limits, shutdown);
+    let serving = serve::run(Peers::Proxy, listener, app, None, limits, shutdown);
     let stopping = async {
         let cause = wait_for_cause(&signals).await;
-        let _ = stop.send(()).await;
+        stop.send_replace(1);
         (cause, Deadline::after(STOP_TIMEOUT))
     };
     let (ended, (cause, deadline)) = tokio::join!(serving, stopping);

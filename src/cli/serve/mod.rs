@@ -22,7 +22,7 @@ use crate::process::root_token::{self, AuthConfig};
 use crate::process::stores::{self, ExpressStore};
 use crate::process::{BoxError, Checker, Process, ProcessKind, Stores};
 use crate::runtime::telemetry::{self, exporter, output, traces::Traces};
-use crate::serve::{self, Certificate, Ended, Shutdown};
+use crate::serve::{self, Certificate, Ended, Peers, Shutdown};
 use crate::service::feed::recheck_obstacles;
 use crate::service::subscriptions::{DeliveryOptions, DeliveryRole, record_store_url};
 use crate::types::access::Mode;
@@ -146,7 +146,7 @@ async fn run(config: ServeConfig, traces: Option<Traces>) -> Outcome {
         upkeep.spawn(certificate.maintain());
     }
     let shutdown = Shutdown {
-        signals: signals.channel(),
+        signals: signals.count(),
         draining: process.draining.clone(),
         drain_timeout: config.drain_timeout,
     };
@@ -156,8 +156,8 @@ async fn run(config: ServeConfig, traces: Option<Traces>) -> Outcome {
         process.limit_deliveries(config.drain_timeout);
         Deadline::after(config.drain_timeout)
     };
-    let (mut ended, drain_end) =
-        tokio::join!(serve::run(listener, app, tls, limits, shutdown), drain_end);
+    let serving = serve::run(Peers::Clients, listener, app, tls, limits, shutdown);
+    let (mut ended, drain_end) = tokio::join!(serving, drain_end);
     serving_tasks.abort_all();
     let finish = async {
         process.stop(config.drain_timeout).await;
