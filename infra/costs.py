@@ -523,7 +523,7 @@ def sentences():
     yield "docs/reference/performance.md", f"| $ per million | {BUSY_SERVER} |"
 
     yield "README.md", f"about ${sum(SHOP.values()):.0f} a month, plus storage and your application"
-    yield "README.md", f"about ${function(LONE):.0f} in a series, or ${quiet(RARE_APPEND):.0f} if they are five minutes apart"
+    yield "README.md", f"about ${function(LONE):.0f} in quick succession, or ${quiet(RARE_APPEND):.0f} if they are five minutes apart"
     yield "README.md", f"${money(function(FOREIGN))} for Lambda and S3 together"
     yield "README.md", f"cost ${money(100 * HOURS * follow_hour(FOLLOW_IDLE))} a month"
     yield "README.md", f"${BUSY_SERVER}, plus ${SERVER_MONTH:.0f} a month for the server"
