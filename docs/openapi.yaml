@@ -4000,7 +4000,7 @@ components:
         erasure_counter:
           description: >-
             Changes whenever records of this stream are erased, so a page that shows records reads them again. It is not the
-            number of erasures, and a repair or another retention can change it, too. Servers up to 0.2.0 leave it out
+            number of erasures, and a repair or another retention can change it, too
           $ref: '#/components/schemas/Number'
         fencing_token: { type: string }
         cipher: { $ref: '#/components/schemas/OptionalCipher' }

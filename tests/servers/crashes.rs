@@ -162,8 +162,7 @@ async fn a_repeated_delete_finishes_a_basin_deletion_that_kills_interrupted() {
 }
 
 #[tokio::test]
-async fn the_readme_shows_the_answer_that_the_second_booking_gets() {
-    const README: &str = include_str!("../../README.md");
+async fn a_second_booking_on_another_server_is_refused() {
     let store = SharedStore::folder();
     let one = store.server().start();
     let mut two = store.server().start();
@@ -172,11 +171,10 @@ async fn the_readme_shows_the_answer_that_the_second_booking_gets() {
     bob.create_basin(json!({"create_stream_on_append": true}))
         .await;
     let booking = |guest: &str| -> Value {
-        let (_, rest) = README
-            .split_once("book() {")
-            .expect("the README has the function");
-        let rest = rest.replace("'$2'", guest);
-        serde_json::from_str(rest.split('\'').nth(1).expect("a body in quotes")).expect("JSON")
+        json!({
+            "events": [{"type": "booked", "tags": ["seat:12", format!("guest:{guest}")]}],
+            "condition": {"fail_if_events_match": [{"tags": ["seat:12"]}]},
+        })
     };
     ann.post("/streams/concert/events")
         .json(&booking("ann"))
@@ -189,10 +187,11 @@ async fn the_readme_shows_the_answer_that_the_second_booking_gets() {
         .send()
         .await
         .is(412);
-    assert!(
-        README.contains(&format!("\n{}\n", refused.text())),
-        "{}",
-        refused.text()
+    let message =
+        "the event at position 0 matches the condition: read the events again, and decide again";
+    assert_eq!(
+        refused.json(),
+        json!({"code": "condition_failed", "message": message, "position": 0})
     );
     two.kill_9();
     let page = bob
