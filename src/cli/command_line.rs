@@ -66,7 +66,7 @@ pub(super) enum Command {
     /// Write records as JSON Lines
     #[command(after_help = transfer::flags::EXPORT_EXAMPLES)]
     Export(transfer::flags::ExportArgs),
-    /// Append records or events from JSON Lines, without duplicates
+    /// Append records or events from JSON Lines; safe to run again
     #[command(after_help = transfer::flags::IMPORT_EXAMPLES)]
     Import(transfer::flags::ImportArgs),
     /// Change the retention of a basin's feed and all its streams, including future ones
