@@ -1,7 +1,8 @@
 //! The program `leat`: checks the settings of a command, starts the log, and runs the command.
 //!
-//! `command_line.rs` lists the commands. Each has a file or folder here, with its flags, its run and its logic. Its
-//! function `job` checks the flags, and returns a [`Job`]. All invalid values are reported together, before anything runs.
+//! `command_line.rs` lists the commands, and calls the function by which each checks its flags and returns a [`Job`]. Each
+//! command has a file or folder here, with its flags, its run and its logic. All invalid values are reported together,
+//! before anything runs.
 //!
 //! If a setting has a flag and a variable, the flag wins. An empty flag is invalid: `--store "$UNSET"` must not select
 //! the default store. `environment.rs` says which empty variables count as unset.

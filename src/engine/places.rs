@@ -17,7 +17,7 @@ use crate::engine::context::Context;
 use crate::engine::error::StorageResult;
 use crate::engine::objects::upload::discard;
 use crate::engine::options::Options;
-use crate::runtime::priority::Priority;
+use crate::runtime::task::in_operation;
 use crate::storage::cas::commit::PutLatency;
 use crate::storage::cas::document::Versioned;
 use crate::storage::format::manifest::Manifest;
@@ -198,7 +198,7 @@ impl CopySaver {
         *copied_at = Some(monotonic());
         let placement = places.placement();
         let next = next.clone();
-        context.tasks.spawn(Priority::inherit(async move {
+        context.tasks.spawn(in_operation(async move {
             if let Err(error) = placement.save_copy(&key::manifest(&next.hash), &next).await {
                 tracing::warn!(
                     error = describe(&error),

@@ -1,10 +1,10 @@
 //! Opens the stores of a process, builds its [`Service`], and starts and closes its background work.
 //!
-//! Servers, functions, commands and programs that embed Leat all start in the same steps:
+//! Servers, functions, programs that embed Leat and most commands start in these steps:
 //!
 //! 1. A [`Checker`] validates the settings, and yields the URLs of the [`Stores`].
 //! 2. [`stores::open`] connects to the stores and probes them.
-//! 3. [`CheckedStores::service`] builds the service. A command calls it directly, and all others through
+//! 3. [`CheckedStores::service`] builds the service. A command that needs one calls it directly, and all others through
 //!    [`Process::start`], which also starts the background work of their [`ProcessKind`]:
 //!
 //! | kind | sweeps | deliveries, heartbeat and takeovers | writes usage figures |

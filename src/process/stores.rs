@@ -1,4 +1,4 @@
-//! Opens the main store and the express store of a process, and combines them into one [`Store`].
+//! Opens the main store and the express store of a process, combines them into one [`Store`], and builds the service on it.
 //!
 //! Each store is checked as its [`OpenMode`] demands, and gets the workarounds for its quirks. The two must belong
 //! together, because a wrong or empty express store would make streams look lost. An outage of the known express store
@@ -24,9 +24,7 @@ const FOLDER_CACHE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Where the data is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stores {
-    /// `LEAT_STORE`; default the folder `leat-data` in the working directory.
     pub(crate) main: StoreUrl,
-    /// `LEAT_EXPRESS_STORE`; default [`ExpressStore::Main`].
     pub(crate) express: ExpressStore,
 }
 

@@ -1,4 +1,4 @@
-//! Services of the process: memory budget, timeouts, freezes, long computations, telemetry, the terminal.
+//! Services of the process: memory budget, priorities, timeouts, freezes, long computations, telemetry, the terminal.
 //!
 //! Nothing here knows about streams. These modules keep a process working when clients send more than fits into memory,
 //! when a computation would block other requests, or when Lambda freezes it between two steps.

@@ -8,12 +8,12 @@ use std::sync::{Arc, atomic::Ordering::SeqCst};
 use tokio::task::futures::TaskLocalFuture;
 
 use crate::runtime::beside::beside;
-use crate::runtime::task::{OPERATION, Operation, in_operation};
+use crate::runtime::task::{OPERATION, OperationState, in_operation};
 
-type Scoped<F> = TaskLocalFuture<Arc<Operation>, F>;
+type Scoped<F> = TaskLocalFuture<Arc<OperationState>, F>;
 
 /// Whom the store requests of a task serve, from the most urgent to the least. Its number is the rank of an
-/// [`Operation`], which is 0 at first.
+/// [`OperationState`], which is 0 at first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
     /// A commit whose first PUT has decided nothing. If it failed now, its outcome would stay unknown.
@@ -37,16 +37,11 @@ impl Priority {
         SharedPriority::new(self).scope(work)
     }
 
-    /// Makes a future a part of the current operation: see [`in_operation`].
-    pub(crate) fn inherit<F: Future>(work: F) -> Scoped<F> {
-        in_operation(work)
-    }
-
     /// Runs a short step that holds a lock which clients need, or is part of a commit. With a low priority, it would make
     /// them wait (priority inversion), or miss its deadline.
     pub(crate) fn under_lock<F: Future>(step: F) -> Scoped<F> {
         if Self::of_task().serves_client() {
-            Self::inherit(step)
+            in_operation(step)
         } else {
             Self::Blocking.scope(step)
         }
@@ -58,7 +53,7 @@ impl Priority {
         priority.unwrap_or_default()
     }
 
-    fn of(operation: &Operation) -> Self {
+    fn of(operation: &OperationState) -> Self {
         match operation.rank.load(SeqCst) {
             ..=-3 => Self::Deciding,
             -2 => Self::Admitted,
@@ -70,7 +65,7 @@ impl Priority {
     }
 
     /// Makes an operation at least this urgent.
-    fn give_to(self, operation: &Operation) {
+    fn give_to(self, operation: &OperationState) {
         if operation.rank.fetch_min(self as i8, SeqCst) > self as i8 {
             operation.raised.notify_waiters();
         }
@@ -124,14 +119,14 @@ impl Priority {
 
 /// The priority of one operation, which all its tasks share. It can only rise.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SharedPriority(Arc<Operation>);
+pub(crate) struct SharedPriority(Arc<OperationState>);
 
 impl SharedPriority {
     /// A shared priority with its initial value.
     pub(crate) fn new(priority: Priority) -> Self {
-        Self(Arc::new(Operation {
+        Self(Arc::new(OperationState {
             rank: (priority as i8).into(),
-            ..Operation::default()
+            ..OperationState::default()
         }))
     }
 

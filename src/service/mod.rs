@@ -8,7 +8,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `walk` | visits all streams of a store, for backups and tools |
+//! | `walk` | visits all streams of a store, for backups and other commands |
 //! | `subscriptions`, `details`, `owners`, `restore`, `transfer` | deliveries; descriptions of streams; which server writes a stream; backups; export and import |
 //! | `events` | appends on a condition, reads by query, saved states, erasures |
 //! | `s2`, `durable`, `usage` | basins, streams and records; buckets and Durable Streams; figures for metrics |
@@ -140,7 +140,7 @@ struct Parts {
 }
 
 impl Service {
-    /// A service over this store. Nothing needs to be set afterwards.
+    /// A service over this store. A process uses `CheckedStores::service`, which adds the URLs for the safety checks.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, clock: Clock, options: Options) -> Self {
         let Options {

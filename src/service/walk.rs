@@ -1,6 +1,6 @@
 //! Walks over the basins, buckets and streams of a store.
 //!
-//! Backup, verification, export and other tools must visit every stream, of which there can be millions. [`streams`]
+//! Backup, verification, export and other commands must visit every stream, of which there can be millions. [`streams`]
 //! lists a catalog page by page, and loads a bounded number of manifests concurrently, so its memory does not depend on
 //! the number of streams. It yields them in the order of their names, so a caller can resume after a crash with
 //! [`Names::After`].

@@ -1,6 +1,6 @@
 //! `leat backup`, `leat generations`, `leat restore`, and the function that makes backups.
 //!
-//! `src/backup` does the work. This file opens the store and the backup, asks before a restore, and sets the exit code.
+//! `src/backup` does the work. This file opens the store, asks before a restore, and sets the exit code.
 
 pub(super) mod flags;
 pub(super) mod location;

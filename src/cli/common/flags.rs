@@ -41,7 +41,7 @@ pub(crate) struct CommonArgs {
 }
 
 impl CommonArgs {
-    pub(crate) fn check(self, checker: &mut Checker<'_>) -> (Stores, LogConfig) {
+    pub(crate) fn check(&self, checker: &mut Checker<'_>) -> (Stores, LogConfig) {
         checker.uses_default_store = self.store.is_none();
         let main = self.store.as_deref().unwrap_or(STORE_FOLDER_DEFAULT);
         let names = [

@@ -238,25 +238,25 @@ fn check_auth(
     default_auth: Option<AuthConfig>,
 ) -> AuthConfig {
     match (mode, token) {
-            (None | Some("" | "token"), Some(token)) => return token,
-            (Some("none"), None) => return AuthConfig::Open,
-            (Some("none"), Some(_)) => {
-                checker.problem(
-                    "--auth (LEAT_AUTH) is `none`, but a root token is set: remove one of the two settings",
-                );
-            }
-            (Some("token"), None) => checker.problem(format!(
-                "--auth (LEAT_AUTH) is `token`, but there is no root token: {SET_TOKEN}"
-            )),
-            (None, None) => match default_auth {
-                Some(auth) => return auth,
-                None => checker.problem(format!(
-                    "clients on other machines need a root token: {SET_TOKEN}; or set --auth none to allow requests \
-                     from everyone"
-                )),
-            },
-            (Some(other), _) => checker.refuse("--auth", other, "`token` or `none`"),
+        (None | Some("" | "token"), Some(token)) => return token,
+        (Some("none"), None) => return AuthConfig::Open,
+        (Some("none"), Some(_)) => {
+            checker.problem(
+                "--auth (LEAT_AUTH) is `none`, but a root token is set: remove one of the two settings",
+            );
         }
+        (Some("token"), None) => checker.problem(format!(
+            "--auth (LEAT_AUTH) is `token`, but there is no root token: {SET_TOKEN}"
+        )),
+        (None, None) => match default_auth {
+            Some(auth) => return auth,
+            None => checker.problem(format!(
+                "clients on other machines need a root token: {SET_TOKEN}; or set --auth none to allow requests \
+                 from everyone"
+            )),
+        },
+        (Some(other), _) => checker.refuse("--auth", other, "`token` or `none`"),
+    }
     AuthConfig::Open
 }
 
@@ -271,7 +271,8 @@ pub(crate) fn is_delivery_function(checker: &Checker<'_>) -> bool {
     checker.variable("LEAT_ROLE").as_deref() == Some("deliver")
 }
 
-/// The URL of the delivery function's queue. Outside AWS Lambda, its variable is ignored.
+/// The URL of the delivery function's queue. Outside AWS Lambda, its variable is ignored. Some commands that use no queue
+/// call this, too, and so refuse a malformed value as a function does.
 pub(crate) fn check_delivery_queue(checker: &mut Checker<'_>) -> Option<String> {
     if checker.variable("AWS_LAMBDA_RUNTIME_API").is_none() && !is_web_function(checker) {
         return None;

@@ -6,13 +6,13 @@
 //! A retried append is stored once, because its first event has an id. Running the command again is safe only with the same
 //! id. A retried erasure continues the unfinished one, but can also erase matching events that were appended since.
 
-pub(crate) mod append;
-pub(crate) mod client;
+mod append;
+mod client;
 pub(crate) mod command;
-pub(crate) mod erase;
+mod erase;
 pub(crate) mod flags;
-pub(crate) mod output;
-pub(crate) mod read;
-pub(crate) mod states;
-pub(crate) mod timers;
+mod output;
+mod read;
+mod states;
+mod timers;
 mod versions;

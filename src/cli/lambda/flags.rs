@@ -33,7 +33,7 @@ pub(crate) struct LambdaArgs {
     pub(super) common: CommonArgs,
 }
 
-/// Settings of a classic function. All values are valid.
+/// Settings of a classic function.
 #[derive(Debug)]
 pub(crate) struct LambdaConfig {
     /// Name of the function in its metrics.

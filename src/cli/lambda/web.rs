@@ -51,7 +51,7 @@ enum StopCause {
     ExpiredCredentials,
 }
 
-/// Settings of a Web Function. All values are valid.
+/// Settings of a Web Function.
 struct WebFunctionConfig {
     listen: String,
     /// Time after which AWS cuts a response.

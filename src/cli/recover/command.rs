@@ -24,13 +24,8 @@ Exit codes: 0 success, 1 the command failed or was not confirmed, 2 wrong usage.
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
 pub(crate) struct RecoverArgs {
-    /// Show what would be done, but change nothing
-    #[arg(long)]
-    dry_run: bool,
-
-    /// Skip the confirmation prompt
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    config: RecoverConfig,
 
     #[command(flatten)]
     common: CommonArgs,
@@ -44,12 +39,8 @@ pub(crate) fn job(args: RecoverArgs, checker: &mut Checker<'_>) -> Job {
         );
     }
     check_delivery_queue(checker);
-    let config = RecoverConfig {
-        dry_run: args.dry_run,
-        yes: args.yes,
-    };
     // Even a dry run probes the new express store.
-    Job::command(log, Mode::Write, run(config, stores))
+    Job::command(log, Mode::Write, run(args.config, stores))
 }
 
 async fn run(config: RecoverConfig, stores: Stores) -> Outcome {

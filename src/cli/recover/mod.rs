@@ -10,6 +10,7 @@ pub(crate) mod command;
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use clap::Args;
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
 use crate::runtime::progress::Progress;
@@ -25,12 +26,15 @@ const QUESTION: &str =
 /// Streams that are printed.
 const PRINTED_MAX: usize = 20;
 
-/// Settings of `leat recover`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The flags of `leat recover`.
+#[derive(Clone, Copy, Debug, Args)]
 pub struct RecoverConfig {
-    /// `--dry-run`: print what would be done and change nothing.
+    /// Show what would be done, but change nothing
+    #[arg(long)]
     pub dry_run: bool,
-    /// `--yes`: do not ask.
+
+    /// Skip the confirmation prompt
+    #[arg(long)]
     pub yes: bool,
 }
 

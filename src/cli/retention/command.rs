@@ -24,15 +24,6 @@ Examples:
 
 #[derive(Debug, Args)]
 pub(crate) struct RetentionArgs {
-    #[command(flatten)]
-    config: RetentionConfig,
-
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
-#[derive(Debug, Args)]
-struct RetentionConfig {
     /// The basin
     #[arg(value_parser = |text: &str| BasinName::try_from(text))]
     basin: BasinName,
@@ -48,6 +39,9 @@ struct RetentionConfig {
     /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
+
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 /// Parses a retention such as `30d`. There is no unit `m`, because someone who means months would lose records within
@@ -74,23 +68,20 @@ fn parse(text: &str) -> Result<RetentionPolicy, Invalid> {
     })
 }
 
-pub(crate) fn job(
-    RetentionArgs { config, common }: RetentionArgs,
-    checker: &mut Checker<'_>,
-) -> Job {
-    let (stores, log) = common.check(checker);
-    Job::command(log, mode_of(config.dry_run), run(config, stores))
+pub(crate) fn job(args: RetentionArgs, checker: &mut Checker<'_>) -> Job {
+    let (stores, log) = args.common.check(checker);
+    Job::command(log, mode_of(args.dry_run), run(args, stores))
 }
 
-async fn run(config: RetentionConfig, stores: Stores) -> Outcome {
-    let service = service(&stores, open_mode(config.dry_run)).await?;
-    let plan = Plan::new(&service, &config.basin, config.retention).await?;
+async fn run(args: RetentionArgs, stores: Stores) -> Outcome {
+    let service = service(&stores, open_mode(args.dry_run)).await?;
+    let plan = Plan::new(&service, &args.basin, args.retention).await?;
     write!(Stdout, "{plan}")?;
     plan.check_protection()?;
-    if config.dry_run {
+    if args.dry_run {
         return Ok(ExitCode::SUCCESS);
     }
-    if plan.shortens() && !config.yes && !confirm(&mut Stdout, "Delete older records for good?")? {
+    if plan.shortens() && !args.yes && !confirm(&mut Stdout, "Delete older records for good?")? {
         return Err("nothing was changed".into());
     }
     let changed = plan.apply().await?;

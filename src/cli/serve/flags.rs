@@ -97,7 +97,7 @@ pub(crate) struct ServeArgs {
     common: CommonArgs,
 }
 
-/// Settings of a server. All values are valid.
+/// Settings of a server.
 #[derive(Debug)]
 pub(crate) struct ServeConfig {
     /// A server with the interval of its sweeps, or a read-only server.

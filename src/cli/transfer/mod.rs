@@ -19,7 +19,7 @@ mod input;
 mod line;
 mod lines;
 mod order;
-pub(crate) mod output;
+mod output;
 mod repeat;
 mod sorter;
 mod stored;

@@ -19,7 +19,7 @@ use crate::engine::inbox::policy::writers;
 use crate::engine::inbox::yield_reader::{IGNORED_AFTER_MS, YieldReader};
 use crate::engine::versions::yield_request::{Pause, YieldRequest};
 use crate::engine::versions::{ManifestVersion, Versions};
-use crate::runtime::priority::Priority;
+use crate::runtime::task::in_operation;
 use crate::storage::format::inbox::SUBMISSION_EPOCHS;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::submission::{self, SubmittedBatch};
@@ -243,7 +243,7 @@ impl InboxReader<'_> {
 
     /// Runs a request in a task, for which a function waits before it asks for its next event.
     fn spawn<T: Send + 'static>(&self, request: BoxFuture<'static, T>) -> JoinHandle<T> {
-        let request = Priority::inherit(request).in_current_span();
+        let request = in_operation(request).in_current_span();
         self.versions.shared.tasks.spawn(request)
     }
 

@@ -15,7 +15,7 @@ use tracing::Instrument;
 use crate::engine::context::Context;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::hedge::hedged;
-use crate::runtime::priority::Priority;
+use crate::runtime::task::in_operation;
 use crate::runtime::telemetry::count_cache;
 use crate::storage::format::chunk::Encoded;
 use crate::storage::format::index::{Page, Ref, Target};
@@ -49,14 +49,14 @@ pub(crate) fn start<T: Send + 'static>(
             .await
             .unwrap_or(Err(Error::Overloaded(overload::SLOW_UPLOAD)))
     };
-    let upload = Priority::inherit(upload);
+    let upload = in_operation(upload);
     context.tasks.spawn(upload.in_current_span())
 }
 
 /// Removes an uploaded object that no manifest names and none will. If that fails, the sweeper removes it.
 pub(crate) fn discard(context: &Context, key: String) {
     let store = context.store.clone();
-    context.tasks.spawn(Priority::inherit(async move {
+    context.tasks.spawn(in_operation(async move {
         if let Err(error) = store.delete(&key).await {
             tracing::debug!(%error, "removing an unused upload failed; the sweeper will repeat it");
         }

@@ -8,7 +8,7 @@
 
 use crate::engine::objects::upload::discard;
 use crate::engine::shared::Shared;
-use crate::runtime::priority::Priority;
+use crate::runtime::task::in_operation;
 use crate::storage::format::{
     draft::Draft, due_marker::DueMarker, expiry::next_visit_ms, identity::Identity,
     manifest::Manifest,
@@ -95,7 +95,7 @@ pub(crate) fn leave_to_search(shared: &Shared, identity: &Identity, incarnation:
     let key = key::due_shared_search(at_ms, &identity.hash(), incarnation);
     let marker = DueMarker::stream(identity, incarnation, false).encode();
     let store = shared.store.clone();
-    shared.tasks.spawn(Priority::inherit(async move {
+    shared.tasks.spawn(in_operation(async move {
         if let Err(error) = store.put(&key, marker).await {
             tracing::warn!(
                 error = describe(&error),

@@ -37,7 +37,7 @@ pub(super) use subscriptions::StoredSubscription;
 use crate::client::set_up_feed;
 use crate::library::{Leat, embedded::setup::Setup};
 use crate::process::ProcessKind;
-use crate::runtime::priority::Priority;
+use crate::runtime::task::in_operation;
 use crate::service::{Service, s2::StreamRef};
 use crate::types::erasure::{Erase, Erased};
 use crate::types::event::{
@@ -141,7 +141,7 @@ impl Backend for Embedded {
     ) -> EventResult<Appended> {
         let service = self.0.open_service()?.events();
         let append = service.append_events(target, events, condition).boxed();
-        Ok(Priority::inherit(append).await.map_err(Error::from)??)
+        Ok(in_operation(append).await.map_err(Error::from)??)
     }
 
     async fn append_skipping_stored(
@@ -151,7 +151,7 @@ impl Backend for Embedded {
     ) -> EventResult<AppendedBatch> {
         let service = self.0.open_service()?.events();
         let append = service.append_new_among(target, events, None).boxed();
-        Ok(Priority::inherit(append).await.map_err(Error::from)??)
+        Ok(in_operation(append).await.map_err(Error::from)??)
     }
 
     async fn open_reader(&self, target: &StreamRef, read: EventRead) -> EventResult<PageReader> {
@@ -182,7 +182,7 @@ impl Backend for Embedded {
         let basin = (&target.basin).into();
         let erasures = self.0.open_service()?.erasures();
         let erase = erasures.erase_records(&basin, &target.name, request);
-        Ok(Priority::inherit(erase.boxed()).await?)
+        Ok(in_operation(erase.boxed()).await?)
     }
 
     async fn build_index(&self, target: &StreamRef) -> EventResult<IndexStatus> {

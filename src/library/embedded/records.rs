@@ -11,7 +11,7 @@ use leat_events::library::{closed, event_error::EventResult, invalid};
 
 use crate::library::Leat;
 use crate::library::embedded::{Embedded, handlers};
-use crate::runtime::priority::Priority;
+use crate::runtime::task::in_operation;
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::types::record::{
     AppendAck, AppendInput, FencingToken, ReadRequest, Record, SequencedRecord, StreamPosition,
@@ -23,7 +23,7 @@ impl StoreBackend for Embedded {
     async fn ensure(&self, target: &StreamRef, config: StreamConfigLayer) -> Result<()> {
         let streams = self.0.open_service()?.streams();
         let ensure = streams.ensure_config(&target.basin, &target.name, config);
-        Priority::inherit(ensure.boxed()).await?;
+        in_operation(ensure.boxed()).await?;
         Ok(())
     }
 
@@ -46,7 +46,7 @@ impl StoreBackend for Embedded {
     ) -> Result<AppendAck> {
         let input = AppendInput::new(records, match_seq_num, fencing_token).map_err(invalid)?;
         let records = self.0.open_service()?.records();
-        let appended = Priority::inherit(records.append(target, input).boxed()).await;
+        let appended = in_operation(records.append(target, input).boxed()).await;
         self.announce_appends(target).await;
         Ok(appended?)
     }

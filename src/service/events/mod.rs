@@ -4,7 +4,7 @@
 //! if an event that matches a query was stored after the client's read. The engine decides that, and recognises
 //! idempotent retries. This file validates the requests. `append` has the attempts of an append, and `provision`
 //! prepares a stream for its first event: it creates the stream, keeps the default retention from deleting events, and
-//! starts the event index. `open_stream` and `reader` serve reads.
+//! starts the event index. `index` completes that index on request, and `open_stream` and `reader` serve reads.
 //!
 //! A stream that the first append would create reads as empty. A client would make wrong decisions if that stream had
 //! only lost its manifest, so reads and appends check for such a loss first. See `docs/design/events.md`.

@@ -8,7 +8,7 @@ use tracing::Instrument;
 
 use crate::engine::{self, ManifestVersion, Session, Stream};
 use crate::runtime::memory::{Held, Share};
-use crate::runtime::priority::Priority;
+use crate::runtime::task::in_operation;
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::lifecycle::protection::SessionGuard;
@@ -136,7 +136,7 @@ impl AppendSession {
     where
         F: Future<Output = Result<AppendAck>> + Send + 'static,
     {
-        let append = Priority::inherit(append.in_current_span());
+        let append = in_operation(append.in_current_span());
         let task = self.context.tasks.spawn(append);
         let stream = self.stream.clone();
         async move {

@@ -14,8 +14,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use crate::service::context::Context;
-use crate::service::subscriptions::ProcessState;
+use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::storage::format::subscription::{ENTRIES, Settings};
 use crate::storage::key::STORE_URL;
@@ -64,47 +63,43 @@ impl Origin {
     }
 }
 
-/// Compares the URL at which a process uses its store with the recorded one.
-#[derive(Clone, Copy)]
-pub(super) struct CopyCheck<'a> {
-    pub(super) context: &'a Context,
-    pub(super) state: &'a ProcessState,
+/// Fails if a subscription with these settings must not be delivered, because the store may be a copy. A handler in
+/// the process belongs to whoever has opened the copy, so it always passes.
+pub(super) async fn check_is_no_copy(
+    subscriptions: &Subscriptions,
+    settings: &Settings,
+) -> Result<()> {
+    let Subscriptions {
+        context, shared, ..
+    } = subscriptions;
+    let store = context.store();
+    // A read-only server may serve a replica, whose original delivers the subscriptions.
+    let is_exempt = settings.is_for_handler() || context.engine.is_read_only();
+    let is_needed = !is_exempt && !shared.is_no_copy.load(Ordering::Relaxed);
+    let Some(url) = context.store_url.as_ref().filter(|_| is_needed) else {
+        return Ok(());
+    };
+    match load(store).await? {
+        Some(recorded) if Origin::of(&recorded, url) == Origin::OtherPlace => {
+            return Err(may_be_copy(&recorded, url));
+        }
+        None if shared.role == Some(DeliveryRole::Deliverer) && shared.webhooks.initialized() => {
+            save(store, url).await?;
+        }
+        _ => {}
+    }
+    shared.is_no_copy.store(true, Ordering::Relaxed);
+    Ok(())
 }
 
-impl CopyCheck<'_> {
-    /// Fails if a subscription with these settings must not be delivered, because the store may be a copy. A handler in
-    /// the process belongs to whoever has opened the copy, so it always passes.
-    pub(super) async fn check(self, settings: &Settings) -> Result<()> {
-        let Self { context, state } = self;
-        let store = context.store();
-        // A read-only server may serve a replica, whose original delivers the subscriptions.
-        let is_exempt = settings.is_for_handler() || context.engine.is_read_only();
-        let is_needed = !is_exempt && !state.is_no_copy.load(Ordering::Relaxed);
-        let Some(url) = context.store_url.as_ref().filter(|_| is_needed) else {
-            return Ok(());
-        };
-        match load(store).await? {
-            Some(recorded) if Origin::of(&recorded, url) == Origin::OtherPlace => {
-                return Err(may_be_copy(&recorded, url));
-            }
-            None if state.role == Some(DeliveryRole::Deliverer) && state.webhooks.initialized() => {
-                save(store, url).await?;
-            }
-            _ => {}
-        }
-        state.is_no_copy.store(true, Ordering::Relaxed);
-        Ok(())
-    }
+/// Whether this is a function without a delivery queue.
+pub(super) fn is_without_queue(subscriptions: &Subscriptions) -> bool {
+    subscriptions.shared.role == Some(DeliveryRole::WithoutQueue)
+}
 
-    /// Whether this is a function without a delivery queue.
-    pub(super) fn is_without_queue(self) -> bool {
-        self.state.role == Some(DeliveryRole::WithoutQueue)
-    }
-
-    /// Whether this is a function without a delivery queue, and no server or delivery function has used the store.
-    pub(super) async fn lacks_deliverer(self) -> Result<bool> {
-        Ok(self.is_without_queue() && load(self.context.store()).await?.is_none())
-    }
+/// Whether this is a function without a delivery queue, and no server or delivery function has used the store.
+pub(super) async fn lacks_deliverer(subscriptions: &Subscriptions) -> Result<bool> {
+    Ok(is_without_queue(subscriptions) && load(subscriptions.context.store()).await?.is_none())
 }
 
 /// Records the store's URL, or logs a warning if the store has subscriptions and may be a copy. A server or delivery

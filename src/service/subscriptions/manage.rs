@@ -17,7 +17,7 @@ use crate::service::events::PageSize;
 use crate::service::feed::Feeds;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::change::{Change, add_streams, check_named, resolve_position};
-use crate::service::subscriptions::copy_check::DELIVERER_ADVICE;
+use crate::service::subscriptions::copy_check::{DELIVERER_ADVICE, lacks_deliverer};
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::empty_streams::spare_stream;
 use crate::service::subscriptions::error::{Error, Result};
@@ -54,7 +54,7 @@ const HIDDEN_TERMS: &str = "their types and tags from a `query`: select streams 
 const HIDDEN_DUE_TIMES: &str =
     "the due times of their events: use a basin without a cipher for timers";
 
-/// The operations by which clients and tools manage subscriptions.
+/// The operations by which clients and commands manage subscriptions.
 #[derive(Clone, Copy)]
 pub(crate) struct Management<'a> {
     pub(super) context: &'a Context,
@@ -179,7 +179,7 @@ impl Management<'_> {
         name: &SubscriptionName,
         settings: &Settings,
     ) -> Result<()> {
-        if settings.is_for_handler() || !self.subscriptions.copy_check().lacks_deliverer().await? {
+        if settings.is_for_handler() || !lacks_deliverer(self.subscriptions).await? {
             return Ok(());
         }
         match self.subscription(container, name).await {

@@ -90,7 +90,6 @@ use crate::service::error::Result as ServiceResult;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
-use crate::service::subscriptions::copy_check::CopyCheck;
 use crate::service::subscriptions::documents::{Documents, Listing};
 use crate::service::subscriptions::empty_streams::FollowedStreams;
 use crate::service::subscriptions::manage::Management;
@@ -168,7 +167,7 @@ struct ProcessState {
     allowed_queues: Vec<String>,
     webhooks: SetOnce<Arc<dyn Webhooks>>,
     url_check: Option<Arc<dyn Webhooks>>,
-    /// Whether the store has passed the [`CopyCheck`].
+    /// Whether the store has passed the check for a copy.
     is_no_copy: AtomicBool,
     /// Time by which the calls of a server that stops must end.
     calls_end: SetOnce<Deadline>,
@@ -307,13 +306,6 @@ impl Subscriptions {
     pub(crate) fn end_calls_within(&self, time: Duration) {
         let for_calls = time.saturating_sub(Duration::from_millis(COMMITS_MS / 2));
         let _ = self.shared.calls_end.set(Deadline::after(for_calls));
-    }
-
-    fn copy_check(&self) -> CopyCheck<'_> {
-        CopyCheck {
-            context: &self.context,
-            state: &self.shared,
-        }
     }
 
     pub(crate) fn parking(&self) -> Parking<'_> {

@@ -7,7 +7,9 @@
 use futures::FutureExt;
 
 use crate::service::error::durable;
-use crate::service::subscriptions::copy_check::DELIVERER_ADVICE;
+use crate::service::subscriptions::copy_check::{
+    DELIVERER_ADVICE, check_is_no_copy, is_without_queue,
+};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::lag::Lag;
 use crate::service::subscriptions::reading::delay::Delay;
@@ -104,7 +106,7 @@ impl Status {
             Ok(work) => (work, blocked),
         };
         // A copy calls no receiver, so its other errors are those of the original.
-        let problem = match source.subscriptions.copy_check().check(&doc.settings).await {
+        let problem = match check_is_no_copy(&source.subscriptions, &doc.settings).await {
             Ok(()) => problem.or_else(|| queue_problem(&source.subscriptions, &scanned)),
             Err(error) if error.is_invalid() => Some(error.to_string()),
             Err(error) => return Err(error),
@@ -146,7 +148,7 @@ async fn scan_with_lag(source: &TopicSource, doc: &mut Subscription) -> Result<(
 /// Reports that this is a function without a delivery queue, which can tell no other process of its appends. A stored
 /// failure of the receiver takes precedence.
 fn queue_problem(subscriptions: &Subscriptions, doc: &Subscription) -> Option<String> {
-    let is_delayed = subscriptions.copy_check().is_without_queue()
+    let is_delayed = is_without_queue(subscriptions)
         && !doc.settings.is_for_handler()
         && doc.progress.failures == 0;
     is_delayed.then(|| {

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use crate::runtime::telemetry::{SUBSCRIPTION_LAG, SUBSCRIPTION_PARKED};
 use crate::service::subscriptions::Subscriptions;
+use crate::service::subscriptions::copy_check::check_is_no_copy;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
@@ -350,7 +351,8 @@ async fn visit(
         _ => Some(0),
     };
     // These problems need an operator, and some cause no lag. So they are reported as failures.
-    let health = (subscriptions.copy_check().check(&scanned.settings).await)
+    let health = check_is_no_copy(subscriptions, &scanned.settings)
+        .await
         .and(timers::check_health(source, &scanned))
         .and(timers::check_is_not_stopped(&scanned, work));
     if let Err(error) = health {

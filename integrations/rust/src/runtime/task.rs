@@ -5,7 +5,7 @@
 //! that is put aside unfinished must run in a task.
 //!
 //! These tasks are aborted when their caller drops its future, so they do not outlive the invocation of a function. They
-//! inherit the caller's tracing span and [`Operation`]. See "Futures that nobody polls" in `docs/design/requests.md`.
+//! inherit the caller's tracing span and [operation](in_operation). See "Futures that nobody polls" in `docs/design/requests.md`.
 
 use std::sync::{Arc, atomic::AtomicI8};
 
@@ -16,13 +16,13 @@ use tracing::Instrument;
 
 tokio::task_local! {
     /// The operation for which the running task works.
-    pub static OPERATION: Arc<Operation>;
+    pub static OPERATION: Arc<OperationState>;
 }
 
 /// What all tasks of one operation share, such as the read and the append of a command. Only a store in the same
 /// process uses it, for the priority of its requests.
 #[derive(Debug, Default)]
-pub struct Operation {
+pub struct OperationState {
     /// The lower the rank, the more urgent the operation.
     pub rank: AtomicI8,
     /// Notified when the operation becomes more urgent.
@@ -30,7 +30,7 @@ pub struct Operation {
 }
 
 /// Makes a future a part of the current operation, even if it is spawned. Outside any operation, it is a new one.
-pub fn in_operation<F: Future>(work: F) -> TaskLocalFuture<Arc<Operation>, F> {
+pub fn in_operation<F: Future>(work: F) -> TaskLocalFuture<Arc<OperationState>, F> {
     OPERATION.scope(OPERATION.try_with(Clone::clone).unwrap_or_default(), work)
 }
 

@@ -1,6 +1,6 @@
 //! Finds streams that have lost their catalog entry, or the record of their basin or bucket.
 //!
-//! Listings and the walk of the tools miss such streams. This check lists the manifests themselves, and reads those
+//! Listings and the walk over all streams miss such streams. This check lists the manifests themselves, and reads those
 //! that the walk has not visited. Most are tombstones or were created meanwhile, so a stream is reported only if it is
 //! still live after its entry or record was found missing.
 

@@ -16,6 +16,7 @@ use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 
 use crate::runtime::telemetry::SUBSCRIPTION_DELIVERIES;
+use crate::service::subscriptions::copy_check::check_is_no_copy;
 use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
@@ -195,9 +196,7 @@ impl Sender {
             return self.rest(&base, doc, work).await;
         }
 
-        match subscriptions
-            .copy_check()
-            .check(&doc.settings)
+        match check_is_no_copy(&subscriptions, &doc.settings)
             .boxed()
             .await
         {
