@@ -158,7 +158,7 @@ impl Command {
             Self::Restore(args) => backup::job(args.check(checker), checker),
             Self::BackupFunction(args) => backup::job(args.check(checker), checker),
             Self::Repair(args) => repair::command::job(args, checker),
-            Self::Recover(args) => recover::command::job(args, checker),
+            Self::Recover(args) => recover::command::job(&args, checker),
             Self::Completions { shell } => completions_job(shell),
         })
     }

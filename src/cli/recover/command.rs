@@ -31,7 +31,7 @@ pub(crate) struct RecoverArgs {
     common: CommonArgs,
 }
 
-pub(crate) fn job(args: RecoverArgs, checker: &mut Checker<'_>) -> Job {
+pub(crate) fn job(args: &RecoverArgs, checker: &mut Checker<'_>) -> Job {
     let (stores, log) = args.common.check(checker);
     if stores.separate_express().is_none() {
         checker.problem(
