@@ -609,8 +609,8 @@ mod tests {
     /// Another task of the owner reads the release while the next entry is prepared.
     #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
     async fn no_records_follow_the_release_of_their_stream() {
-        let deadline = Deadline::after(Duration::from_secs(60));
         for _ in 0..200 {
+            let deadline = Deadline::after(Duration::from_secs(60));
             let (writer, resources) = open(deadline).await;
             let id = writer.log.id;
             let log = writer.log.clone();
@@ -634,6 +634,8 @@ mod tests {
             };
             let read = async move {
                 while !log.has_released(&hash, 0) {
+                    // This loop never yields, so it would otherwise keep a failed test from ending.
+                    assert!(!deadline.has_passed(), "the release has not arrived");
                     log.catch_up().await.unwrap();
                 }
             };
