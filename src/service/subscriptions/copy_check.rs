@@ -38,9 +38,9 @@ pub(crate) enum DeliveryRole {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
     SameUrl,
-    /// The same folder, by a path that is not canonical.
+    /// The recorded URL leads to the folder of this process, by a path that is not canonical.
     SameFolder,
-    /// The same bucket and prefix at another endpoint.
+    /// The recorded URL has the bucket and prefix of this process, but another endpoint.
     OtherEndpoint,
     /// Another bucket, prefix or folder.
     OtherPlace,
