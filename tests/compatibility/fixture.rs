@@ -57,6 +57,8 @@ pub(crate) const CIPHERS: [&str; 2] = ["aegis-256", "aes-256-gcm"];
 /// URL of the main store, if it is a bucket.
 pub(crate) const BUCKET_URL: &str = "s3://leat/release";
 const ENCRYPTION_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
+/// Limit of a fixture after decompression.
+const JSON_BYTES_MAX: usize = 128 << 20;
 
 /// Stored as JSON, compressed with zstd. Contents are in base64.
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -124,8 +126,10 @@ impl Fixture {
     }
 
     pub(crate) fn load(release: &str) -> Self {
-        let file = std::fs::File::open(Self::path(release)).unwrap();
-        serde_json::from_slice(&zstd::decode_all(file).unwrap()).unwrap()
+        let compressed = std::fs::read(Self::path(release)).unwrap();
+        // `decode_all` first fills its buffer with zeros, which is slow in a program that is not optimised.
+        let json = zstd::bulk::decompress(&compressed, JSON_BYTES_MAX).unwrap();
+        serde_json::from_slice(&json).unwrap()
     }
 
     pub(crate) fn save(&self, release: &str) {
