@@ -655,6 +655,8 @@ await step("the id of an erased event is refused, unless the form retries with a
   await page.keyboard.press("Escape")
   await append("people", [{ type: "opened" }])
   await go(`${STREAMS}/people`)
+  // The dialog begins with the form for events only if the page has shown one.
+  await shows(".type", ["opened"])
   await retryAfterErasure(1)
   await seen("This was already stored as event 1")
   await retryAfterErasure(2, "registered:7")
